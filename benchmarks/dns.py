@@ -45,7 +45,7 @@ from dray.model import FactView, ServiceFacts, ServiceKey, ServiceRevision
 from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.zone import ZoneConfig
 from dray.node.dns.nameserver import DnsServer
-from dray.node.dns.priority import CALM_S
+from dray.node.dns.priority import COOLDOWN_S
 from dray.node.dns.service import NodeDns
 from dray.node.dns.sockets import udp_sockets
 from dray.node.gossip.core.facts.packing import pack_service
@@ -64,7 +64,7 @@ NETWORK: Final = "shared"
 CLIENTS: Final = 8
 OUTSTANDING: Final = 64
 LATENCY_QUERIES_PER_S: Final = 1_000
-REST_S: Final = CALM_S + 2.0  # after a flood; the same for all
+REST_S: Final = COOLDOWN_S + 2.0  # after a flood; the same for all
 URGENT: Final = ("chrt", "--rr", "1")
 START_S: Final = 30.0
 BATCHES: Final = (1, 8, 64)

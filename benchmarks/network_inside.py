@@ -48,7 +48,7 @@ from dray.node.network.docker_network import EngineNetworks
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.nft import Nft
 from dray.node.network.linux.port_claims import Claims
-from dray.node.network.network import MachineNetwork
+from dray.node.network.network import OverlayNetwork
 
 SERVICES: Final = 1_000
 ENDPOINTS: Final = 10
@@ -216,7 +216,7 @@ async def peers(address: str) -> Figures:
     figures: Figures = {}
     with tempfile.TemporaryDirectory() as folder:
         engine = EngineNetworks(Path("/run/docker.sock"))
-        network = MachineNetwork(
+        network = OverlayNetwork(
             Path(folder), engine, clock=SystemClock(), log=get_logger("network")
         )
         all_peers = config(address, PEERS)

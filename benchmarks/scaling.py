@@ -22,7 +22,7 @@ from typing import Any, Final
 from benchmarks.name_watch import Asker, container_of, gateway
 from benchmarks.rolling import counted, start_client
 from benchmarks.told import about
-from dray.scheduler.planning.scaling import SHRINK_AFTER_S
+from dray.scheduler.planning.scaling import SCALE_DOWN_WINDOW_S
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import BUSYBOX, WEB, Lab
 from tests.lab.etcd import EtcdCluster
@@ -46,7 +46,13 @@ services:
 """
 # Requests a second, and for how long. After 30 s under the high load the replicas must suffice: in
 # the next 30 s the answers take no longer than later.
-PHASES: Final = ((10, 20.0), (400, 30.0), (400, 30.0), (400, 30.0), (10, SHRINK_AFTER_S + 20.0))
+PHASES: Final = (
+    (10, 20.0),
+    (400, 30.0),
+    (400, 30.0),
+    (400, 30.0),
+    (10, SCALE_DOWN_WINDOW_S + 20.0),
+)
 ONCE_S: Final = 10.0  # longer than a container takes to start and answer
 
 

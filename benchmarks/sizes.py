@@ -63,7 +63,7 @@ class Cluster:
         print(f"{name}: {self.times_s[name]} s", file=sys.stderr)
         return reply
 
-    async def until_running(self, tasks: int) -> None:
+    async def wait_until_running(self, tasks: int) -> None:
         """Wait until nodes run so many tasks."""
         async with asyncio.timeout(DEADLINE_S):
             while sum(len(sim.tasks) for sim in self.sims) != tasks:
@@ -142,7 +142,7 @@ async def commands(
             await call(name)
 
     await cluster.timed("up", each(lambda name: client.apply_project(made(name, "web:1"))))
-    await cluster.timed("up: all tasks told", cluster.until_running(tasks))
+    await cluster.timed("up: all tasks told", cluster.wait_until_running(tasks))
     await cluster.timed("up, unchanged", client.apply_project(made(names[0], "web:1")))
     await cluster.timed("ps, one project", client.list_tasks(names[0]))
     await cluster.timed("ls", client.list_projects())

@@ -220,9 +220,9 @@ def _refuse_flags(verb: str, unknown: Sequence[str]) -> NoReturn:
 def _report_error(text: str, status: ExitCode) -> ExitCode:
     """Print why the command failed to standard error, in one line without a traceback."""
     try:
-        from dray.cli.context import tell
+        from dray.cli.context import print_message
 
-        tell(text, sys.stderr)
+        print_message(text, sys.stderr)
     except BrokenPipeError:
         return ExitCode.OUTPUT_CLOSED
     return status
@@ -296,10 +296,10 @@ class _Parser(argparse.ArgumentParser):
     def _refuse_command(self, wrong: str) -> NoReturn:
         import difflib  # only here: it costs 5 ms
 
-        from dray.cli.command_line.elsewhere import instead_of
+        from dray.cli.command_line.equivalents import suggest_equivalent
 
         behind = self.words[self.words.index(wrong) + 1 :] if wrong in self.words else ()
-        named, hint = instead_of(wrong, behind)
+        named, hint = suggest_equivalent(wrong, behind)
         if hint:
             raise UsageError(f"there is no command {named!r}", hint=hint)
 

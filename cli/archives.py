@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import CopyOptions
 
-__all__ = ["Packed", "copy_in", "copy_out", "unpack"]
+__all__ = ["TarStream", "copy_in", "copy_out", "unpack"]
 
-PIECE_BYTES: Final = 65_536
-PIECES_MAX: Final = 16  # packed ahead of the network
-HEAD_BYTES_MAX: Final = 1_048_576  # of one entry's headers, with long names and attributes
+CHUNK_BYTES: Final = 65_536
+QUEUED_CHUNKS_MAX: Final = 16  # packed ahead of the network
+HEADER_BYTES_MAX: Final = 1_048_576  # of one entry's headers, with long names and attributes
 LINKS_MAX: Final = 40  # symbolic links in a row, as Linux limits them
 _PERMISSIONS: Final = 0o777  # drops the setuid, setgid and sticky bits
 
@@ -72,7 +72,7 @@ async def copy_in(client: Client, source: str, options: CopyOptions) -> int:
     )
     name = "." if _means_directory_contents(source) else local_path.name
     directory, entry = await _resolve_destination(client, options, name, is_directory=is_directory)
-    archive = Packed(local_path, entry, follow_links=options.follow_links)
+    archive = TarStream(local_path, entry, follow_links=options.follow_links)
     destination = dataclasses.replace(options, path=directory, follow_links=False)
     await client.copy_to_task(destination, archive.pieces())
     return archive.content_bytes
@@ -160,7 +160,7 @@ async def _stat(
                 ):
                     if (entry := archive.next()) is not None:
                         return entry
-                if len(head) > HEAD_BYTES_MAX:
+                if len(head) > HEADER_BYTES_MAX:
                     break
     except DrayError as error:
         if error.code is not ErrorCode.NOT_FOUND:
@@ -190,7 +190,7 @@ class _QueueWriter(io.RawIOBase):
         return len(piece)
 
 
-class Packed:
+class TarStream:
     """A tar archive of a file or directory, created as it is read.
 
     Attributes:
@@ -216,7 +216,7 @@ class Packed:
         Raises:
             OSError: It cannot be read.
         """
-        queue: _Queue = Queue(maxsize=PIECES_MAX)
+        queue: _Queue = Queue(maxsize=QUEUED_CHUNKS_MAX)
         is_over = threading.Event()
         packing = asyncio.create_task(asyncio.to_thread(self._pack, queue, is_over), name="packing")
         try:
@@ -234,7 +234,7 @@ class Packed:
     def _pack(self, queue: _Queue, is_over: threading.Event) -> None:
         try:
             with (
-                io.BufferedWriter(_QueueWriter(queue, is_over), PIECE_BYTES) as file,
+                io.BufferedWriter(_QueueWriter(queue, is_over), CHUNK_BYTES) as file,
                 tarfile.open(fileobj=file, mode="w|", dereference=self._follow_links) as archive,
             ):
                 archive.add(self._resolve_source, self._entry, filter=self._count)

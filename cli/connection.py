@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
 from dray.cli.access import renewal
-from dray.cli.access.contexts import Contexts, config_folder
+from dray.cli.access.contexts import Contexts, config_directory
 from dray.client import Client
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition, Unavailable
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from dray.tls import Tls
     from dray.views import ResponseHeader
 
-__all__ = ["again", "ask", "connected", "tell_warnings"]
+__all__ = ["ask", "connected", "print_warnings", "refresh_context"]
 
 T = TypeVar("T")
 
@@ -40,7 +40,7 @@ async def connected(context: Context, *, for_task: TaskId | None = None) -> Asyn
         raise settings.problem
     saved, now_unix_s = settings.context, SystemClock().unix_s()
     if saved is not None and renewal.is_misdated(saved, now_unix_s):
-        contexts = Contexts(config_folder(dict(settings.environment)))
+        contexts = Contexts(config_directory(dict(settings.environment)))
         saved = await asyncio.to_thread(contexts.fall_back, saved, now_unix_s)
     if saved is not None and saved.ends_unix_s <= now_unix_s:
         raise _expired_login_error(saved)
@@ -60,13 +60,15 @@ async def connected(context: Context, *, for_task: TaskId | None = None) -> Asyn
             raise
     addresses = client.scheduler_addresses
     if saved is not None and set(addresses) - set(map(str, saved.hosts)):
-        contexts = Contexts(config_folder(dict(settings.environment)))
+        contexts = Contexts(config_directory(dict(settings.environment)))
         await asyncio.to_thread(contexts.add_hosts, saved.name, addresses)
     if saved is not None and renewal.is_due(saved, now_unix_s):
-        await asyncio.to_thread(renewal.begin, saved, dict(settings.environment), now_unix_s)
+        await asyncio.to_thread(
+            renewal.start_renewal, saved, dict(settings.environment), now_unix_s
+        )
 
 
-def again(context: Context, host: HostPort) -> Context:
+def refresh_context(context: Context, host: HostPort) -> Context:
     """Return the context with which a long-running command reconnects.
 
     The saved context is read again: its certificate or CA may have expired and been renewed by
@@ -82,7 +84,7 @@ def again(context: Context, host: HostPort) -> Context:
     settings = context.settings
     saved, index = settings.context, settings.hosts.index(host)
     if saved is not None:
-        saved = Contexts(config_folder(dict(settings.environment))).read(saved.name)
+        saved = Contexts(config_directory(dict(settings.environment))).read(saved.name)
     hosts = settings.hosts[index:] + settings.hosts[:index]
     return replace(context, settings=replace(settings, hosts=hosts, context=saved))
 
@@ -101,23 +103,23 @@ async def _diagnose_connection(saved: SavedContext, host: HostPort, tls: Tls) ->
     Raises:
         DrayError: What is wrong.
     """
-    from dray.cli.access.contact import Met, meet
+    from dray.cli.access.tls_probe import ProbeResult, probe_scheduler
 
     hint = f"log in again, with a token from an admin: `dray login {host}`"
     try:
-        met = await asyncio.to_thread(meet, host, tls)
+        met = await asyncio.to_thread(probe_scheduler, host, tls)
     except Unavailable:
         return  # the original error already says so
     match met:
-        case Met.OTHERS:
+        case ProbeResult.OTHERS:
             raise FailedPrecondition(
                 f"{host} belongs to another cluster than the context {saved.name}", hint=hint
             )
-        case Met.REFUSES:
+        case ProbeResult.REFUSES:
             raise FailedPrecondition(
                 f"{host} does not accept the certificate of the context {saved.name}", hint=hint
             )
-        case Met.OURS:
+        case ProbeResult.OURS:
             return
 
 
@@ -135,11 +137,11 @@ def ask(context: Context, question: Callable[[Client], Awaitable[T]]) -> T:
 
     asyncio.run(run())
     (answer,) = answers
-    tell_warnings(context, getattr(answer, "header", None))
+    print_warnings(context, getattr(answer, "header", None))
     return answer
 
 
-def tell_warnings(context: Context, header: ResponseHeader | None) -> None:
+def print_warnings(context: Context, header: ResponseHeader | None) -> None:
     """Print the warnings in a response header."""
     if header is None:
         return

@@ -10,7 +10,7 @@ from dray.cli.settings import CliSettings, OutputFormat
 if TYPE_CHECKING:
     from dray.cli.views.tables import View
 
-__all__ = ["Context", "tell"]
+__all__ = ["Context", "print_message"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,10 +37,10 @@ class Context:
 
     def warn(self, text: str) -> None:
         """Print a message to standard error."""
-        tell(text, self.err)
+        print_message(text, self.err)
 
 
-def tell(text: str, stream: TextIO) -> None:
+def print_message(text: str, stream: TextIO) -> None:
     """Print a message with the `dray:` prefix, word-wrapped on a terminal."""
     line = f"dray: {text}"
     if stream.isatty():

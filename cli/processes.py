@@ -15,7 +15,7 @@ from typing import BinaryIO, Final
 
 from dray.errors import FailedPrecondition
 
-__all__ = ["DRAY", "end_process", "last_lines", "start_process", "take_lock", "trim_log"]
+__all__ = ["DRAY", "last_lines", "start_process", "stop_process", "take_lock", "trim_log"]
 
 # -P: do not import a `dray` directory from the user's working directory.
 DRAY: Final = (sys.executable, "-P", "-m", "dray.cli")
@@ -55,7 +55,7 @@ async def start_process(
         raise FailedPrecondition(f"{name} cannot be started: {place}: {error.strerror}") from error
 
 
-async def end_process(process: asyncio.subprocess.Process, limit_s: float) -> bool:
+async def stop_process(process: asyncio.subprocess.Process, limit_s: float) -> bool:
     """Send SIGTERM, then SIGKILL after the timeout; return whether SIGTERM sufficed."""
     if process.returncode is None:
         with contextlib.suppress(ProcessLookupError):

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from dray.addresses import HostPort, parse_host_ports
-from dray.cli.access.contexts import Contexts, config_folder
+from dray.cli.access.contexts import Contexts, config_directory
 from dray.cli.access.saved_context import SavedContext
 from dray.cli.exit_status import UsageError
 from dray.errors import DrayError
@@ -122,7 +122,7 @@ class CliSettings:
         from_flags = {
             name: (flags[name], f"--{name}") for name in _VARIABLES if flags.get(name) is not None
         }
-        saved, problem = _context(from_flags, from_environment, Contexts(config_folder(environ)))
+        saved, problem = _context(from_flags, from_environment, Contexts(config_directory(environ)))
         if saved is not None:
             from_context = _context_values(saved)
             from_environment = (
@@ -234,7 +234,7 @@ def _path(given: tuple[Any, str] | None) -> Path | None:
 
 def _file_values(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
     """Return the config file's values, each with the file's path; empty if there is no file."""
-    path = Path(environ.get("DRAY_CONFIG") or config_folder(environ) / "cli.toml")
+    path = Path(environ.get("DRAY_CONFIG") or config_directory(environ) / "cli.toml")
     try:
         with path.open("rb") as file:
             content = file.read(CONFIG_BYTES_MAX + 1)

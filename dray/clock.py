@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 __all__ = ["Clock", "ManualClock", "SystemClock", "in_step_s", "sleep_in_step"]
 
-STEP_S: Final = 0.25  # grid on which the wake-ups of polling loops are aligned
+WAKEUP_GRID_S: Final = 0.25  # grid on which the wake-ups of polling loops are aligned
 _SETTLE_TURNS: Final = 20  # turns of the event loop that woken tasks get before time moves on
 
 
@@ -45,10 +45,10 @@ def in_step_s(now_s: float, pause_s: float) -> float:
 
     Args:
         now_s: Monotonic time.
-        pause_s: The pause wanted; it changes by half of `STEP_S` at most.
+        pause_s: The pause wanted; it changes by half of `WAKEUP_GRID_S` at most.
     """
-    due_s = round((now_s + pause_s) / STEP_S) * STEP_S
-    return due_s - now_s if due_s - now_s > STEP_S / 2 else due_s - now_s + STEP_S
+    due_s = round((now_s + pause_s) / WAKEUP_GRID_S) * WAKEUP_GRID_S
+    return due_s - now_s if due_s - now_s > WAKEUP_GRID_S / 2 else due_s - now_s + WAKEUP_GRID_S
 
 
 async def sleep_in_step(clock: Clock, pause_s: float) -> None:

@@ -2,7 +2,7 @@
 
 A node records the durations of a task's consecutive short runs (`short_runs_s`), which ended in an
 exit, an OOM kill or a failed health check. The task is stable again once its container has clearly
-outlasted those runs. Until then it is in a crash loop if there were `LOOP_RUNS` of them.
+outlasted those runs. Until then it is in a crash loop if there were `CRASH_LOOP_RUNS` of them.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from typing import Final
 
 from dray.model import AttemptReport, AttemptState
 
-__all__ = ["LOOP_RUNS", "after_run", "is_looping", "restart_count", "stable_after_s"]
+__all__ = ["CRASH_LOOP_RUNS", "is_looping", "record_run", "restart_count", "stable_after_s"]
 
-LOOP_RUNS: Final = 3
+CRASH_LOOP_RUNS: Final = 3
 SHORT_RUN_MAX_S: Final = 600.0  # Kubernetes resets its backoff after the same time
 # Workers exit with 0 on purpose after some minutes of work, to free their memory.
 SHORT_SUCCESS_MAX_S: Final = 60.0
@@ -24,13 +24,13 @@ WATCH_FACTOR: Final = 1.5
 WATCH_MARGIN_S: Final = 3.0
 
 
-def after_run(runs_s: tuple[float, ...], ran_s: float, *, is_success: bool) -> tuple[float, ...]:
+def record_run(runs_s: tuple[float, ...], ran_s: float, *, is_success: bool) -> tuple[float, ...]:
     """Return a task's short runs after its container has ended by itself."""
     if ran_s >= (SHORT_SUCCESS_MAX_S if is_success else SHORT_RUN_MAX_S):
         return ()
     if ran_s > max(STREAK_MIN_S, _outlast_threshold_s(max(runs_s, default=0.0))):
         runs_s = ()  # it had recovered
-    return (*runs_s, max(0.0, ran_s))[-LOOP_RUNS:]
+    return (*runs_s, max(0.0, ran_s))[-CRASH_LOOP_RUNS:]
 
 
 def stable_after_s(runs_s: tuple[float, ...]) -> float:
@@ -43,7 +43,7 @@ def stable_after_s(runs_s: tuple[float, ...]) -> float:
 
 def is_looping(report: AttemptReport, now_unix_s: float) -> bool:
     """Return whether a task is in a crash loop; one that is not restarted any more is not."""
-    if len(report.short_runs_s) < LOOP_RUNS:
+    if len(report.short_runs_s) < CRASH_LOOP_RUNS:
         return False
     if report.state > AttemptState.STOPPING:
         return report.next_attempt_unix_s > 0

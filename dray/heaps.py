@@ -9,7 +9,7 @@ from typing import Final
 __all__ = ["limit_heaps", "trim_heaps"]
 
 M_ARENA_MAX: Final = -8  # of glibc's malloc.h
-HEAPS_MAX: Final = 2
+MALLOC_ARENAS_MAX: Final = 2
 
 
 def limit_heaps() -> None:
@@ -19,7 +19,7 @@ def limit_heaps() -> None:
     another C library nothing happens.
     """
     with contextlib.suppress(OSError, AttributeError):
-        ctypes.CDLL(None).mallopt(M_ARENA_MAX, HEAPS_MAX)
+        ctypes.CDLL(None).mallopt(M_ARENA_MAX, MALLOC_ARENAS_MAX)
 
 
 def trim_heaps() -> None:

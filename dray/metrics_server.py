@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
 __all__ = ["MetricsServer"]
 
-WAITING_MAX: Final = 5  # connections that are not accepted yet
-END_S: Final = 5.0
-REQUEST_S: Final = 10.0  # for a client to send its request
+LISTEN_BACKLOG: Final = 5  # connections that are not accepted yet
+STOP_TIMEOUT_S: Final = 5.0
+REQUEST_TIMEOUT_S: Final = 10.0  # for a client to send its request
 
 
 class MetricsServer:
@@ -52,7 +52,7 @@ class MetricsServer:
             family = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0][0]
             is_any = family == socket.AF_INET6 and host == "::" and socket.has_dualstack_ipv6()
             listening = socket.create_server(
-                (host, port), family=family, backlog=WAITING_MAX, dualstack_ipv6=is_any
+                (host, port), family=family, backlog=LISTEN_BACKLOG, dualstack_ipv6=is_any
             )
         except OSError as error:
             raise FailedPrecondition(
@@ -66,7 +66,7 @@ class MetricsServer:
 
         def stop() -> None:
             os.close(end)
-            thread.join(END_S)
+            thread.join(STOP_TIMEOUT_S)
 
         self._stop_thread = stop
 
@@ -99,7 +99,7 @@ def _create_server(listening: socket.socket, metrics: Collector) -> BaseServer:
     class Server(ThreadingMixIn, WSGIServer):
         daemon_threads = True
 
-    Handler.timeout = REQUEST_S
+    Handler.timeout = REQUEST_TIMEOUT_S
     registry = CollectorRegistry(auto_describe=False)
     registry.register(metrics)
     host, port = listening.getsockname()[:2]

@@ -20,9 +20,9 @@ from dray.images import DOCKER_HUB
 __all__ = ["credentials_of"]
 
 CONFIG_BYTES_MAX: Final = 1_048_576
-HELPER_LIMIT_S: Final = 30.0
-WORDS_MAX: Final = 300  # characters of a helper's error output
-VARIABLE: Final = "DOCKER_AUTH_CONFIG"
+HELPER_TIMEOUT_S: Final = 30.0
+HELPER_ERROR_LENGTH_MAX: Final = 300  # characters of a helper's error output
+AUTH_CONFIG_VARIABLE: Final = "DOCKER_AUTH_CONFIG"
 
 _HUB_KEYS: Final = ("https://index.docker.io/v1/", "index.docker.io", "docker.io")
 _NOT_FOUND: Final = "credentials not found"  # how every helper says that it has no entry
@@ -54,7 +54,7 @@ def credentials_of(
     )
     path = Path(directory) / "config.json"
     config = _read_config(path)
-    first = _from_variable(environment.get(VARIABLE, ""), warn)
+    first = _from_variable(environment.get(AUTH_CONFIG_VARIABLE, ""), warn)
     credentials = {}
     for registry in sorted(set(registries)):
         entry = _find_entry(first, registry) or _from_config(registry, config, path, warn)
@@ -78,7 +78,7 @@ def _from_variable(text: str, warn: _Warn) -> Mapping[str, _Entry]:
         return {str(key): _normalize_entry(entry) for key, entry in auths.items()}
     except (ValueError, TypeError) as error:
         why = "no JSON" if isinstance(error, json.JSONDecodeError) else str(error)
-        warn(f"warning: {VARIABLE} is not used: {why}")
+        warn(f"warning: {AUTH_CONFIG_VARIABLE} is not used: {why}")
         return {}
 
 
@@ -179,7 +179,7 @@ def _from_helper(helper: str, server: str, warn: _Warn) -> _Entry:
             input=server,
             capture_output=True,
             text=True,
-            timeout=HELPER_LIMIT_S,
+            timeout=HELPER_TIMEOUT_S,
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired) as error:
@@ -188,7 +188,7 @@ def _from_helper(helper: str, server: str, warn: _Warn) -> _Entry:
         words = " ".join((done.stdout or done.stderr).split())
         if words and _NOT_FOUND not in words:
             text = f"{command[0]} returned no login for {server}"
-            warn(f"warning: {text}: {words[:WORDS_MAX]}")
+            warn(f"warning: {text}: {words[:HELPER_ERROR_LENGTH_MAX]}")
         return {}
     try:
         response = json.loads(done.stdout)

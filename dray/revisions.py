@@ -7,10 +7,10 @@ from dataclasses import replace
 
 from dray.model import RevisionOutcome, ServiceRecord, ServiceSpec, VolumeLoss
 
-__all__ = ["has_served", "last_served", "restored", "revert_target"]
+__all__ = ["has_served", "last_served", "revert_target", "rollback_spec"]
 
 
-def restored(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
+def rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
     """Return an older specification as a revert deploys it.
 
     The restart counter never decreases, or no task would be replaced. `volume_loss: accept` is not
@@ -63,4 +63,4 @@ def revert_target(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
 
 def _is_alternative(record: ServiceRecord, newest: ServiceRecord) -> bool:
     """Return whether a revision has other content, and was not just stopped for a while."""
-    return not record.spec.is_stopped and restored(record.spec, newest.spec) != newest.spec
+    return not record.spec.is_stopped and rollback_spec(record.spec, newest.spec) != newest.spec

@@ -20,7 +20,11 @@ __all__ = ["main"]
 
 # Placeholders for required settings that the doctor does not use; a shell lacks the unit's
 # variables.
-UNUSED: Final = ("--scheduler=127.0.0.1:7400", "--name=unused", "--advertise=127.0.0.1")
+DOCTOR_PLACEHOLDERS: Final = (
+    "--scheduler=127.0.0.1:7400",
+    "--name=unused",
+    "--advertise=127.0.0.1",
+)
 
 
 def main(action: str, arguments: Sequence[str]) -> int:
@@ -56,7 +60,7 @@ def _run_short_command(action: str, arguments: Sequence[str]) -> int:
     except InvalidRequest:
         if action != "doctor":
             raise
-        settings = NodeSettings.load([*UNUSED, *arguments])
+        settings = NodeSettings.load([*DOCTOR_PLACEHOLDERS, *arguments])
     if action == "config":
         for setting in settings.describe():
             print(f"{setting.name} = {setting.value}  # {setting.source}")

@@ -19,13 +19,13 @@ from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import TaskSpecEntry
 from dray.names import ClusterId
-from dray.node.agent.core.container_request import unexplained_work
+from dray.node.agent.core.container_request import make_placeholder_attempt
 from dray.node.agent.core.task import TaskState
-from dray.node.agent.disk.atomic_files import lock_folder
-from dray.node.agent.disk.data_folder import Disk
-from dray.node.agent.shutdown import end_without_agent
+from dray.node.agent.disk.atomic_files import lock_directory
+from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.shutdown import stop_without_agent
 from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
-from dray.node.dns.handover import end_predecessor
+from dray.node.dns.handover import kill_predecessor
 from dray.node.network.docker_network import EngineNetworks
 from dray.node.network.linux import removal
 from dray.node.runtime.docker.adapter import DockerRuntime
@@ -132,7 +132,7 @@ async def clean_up(former: Former, *, remove_volumes: bool = False) -> Remains:
             count = await end_containers(runtime, cluster_id, Disk(former.data))
             remains = await _clean_up_volumes(runtime, cluster_id, count, remove=remove_volumes)
         await networks.remove()
-        await asyncio.to_thread(end_predecessor, former.run / "names")
+        await asyncio.to_thread(kill_predecessor, former.run / "names")
         await asyncio.to_thread(removal.remove_all)
         await asyncio.to_thread(shutil.rmtree, former.run, ignore_errors=True)
     finally:
@@ -148,7 +148,7 @@ def _lock_data_directory(folder: Path) -> int:
     if not folder.is_dir():
         return -1
     try:
-        return lock_folder(folder)
+        return lock_directory(folder)
     except FailedPrecondition as error:
         raise FailedPrecondition(
             f"a node daemon is still running on this machine: {error.message}",
@@ -167,12 +167,12 @@ async def end_containers(runtime: Runtime, cluster_id: ClusterId, disk: Disk) ->
     def entry_of(state: TaskState) -> TaskSpecEntry:
         task = None if assigned is None else assigned.tasks.get(state.task_id)
         if assigned is None or task is None:
-            return unexplained_work(cluster_id, "", state.task_id, state.slot, 1).entry
+            return make_placeholder_attempt(cluster_id, "", state.task_id, state.slot, 1).entry
         return assigned.entry(task)
 
     containers = await runtime.containers(cluster_id)
     try:
-        await end_without_agent(runtime, SystemClock(), containers, entry_of)
+        await stop_without_agent(runtime, SystemClock(), containers, entry_of)
     except* DrayError as group:
         raise group.exceptions[0] from None
     for container in containers:

@@ -14,16 +14,16 @@ from dray.errors import DrayError, FailedPrecondition
 from dray.etcd_folders import OWN_FOLDER
 from dray.machine.restart_settings import (
     has_engine_settings,
-    is_forwarding_kept,
+    is_forwarding_persistent,
     restart_problems,
 )
-from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.data_directory import Disk
 from dray.node.certificate.doctor import certificate_problems
 from dray.node.clones import COPY_HINT, copy_problem, read_host
 from dray.node.interfaces import NetworkConfig, NetworkPeer
-from dray.node.network.core.observed import Observed, strays
+from dray.node.network.core.observed import ObservedNetwork, strays
 from dray.node.network.core.plan import Plan, Step, StepKind, docker_network, plan
-from dray.node.network.core.table.ruleset import SKELETON_CHAINS, TUNNEL
+from dray.node.network.core.table.ruleset import BASE_CHAINS, TUNNEL
 from dray.node.network.docker_network import OPEN_OPTION, EngineNetworks
 from dray.node.network.doctor.connectivity import (
     Connectivity,
@@ -57,7 +57,7 @@ class Examination:
     """
 
     config: NetworkConfig
-    observed: Observed
+    observed: ObservedNetwork
     found: Plan
     chains: frozenset[str] = frozenset()
     guarded: frozenset[str] = frozenset()
@@ -116,7 +116,7 @@ async def examine(config: NetworkConfig, engine: EngineNetworks) -> Examination:
     problem = ""
     try:
         network = await engine.find()
-        ends = await engine.container_ends() if network is not None else ()
+        ends = await engine.list_veth_indexes() if network is not None else ()
         loose = strays(observed.links, ends)
         opens = await engine.opens_networks()
         docker_chains = await asyncio.to_thread(kernel.docker_chains) if opens else {}
@@ -134,7 +134,7 @@ async def examine(config: NetworkConfig, engine: EngineNetworks) -> Examination:
         observed,
         plan(config, observed, reduced_mtus(observed)),
         chains,
-        await asyncio.to_thread(firewall.guarded_peers),
+        await asyncio.to_thread(firewall.list_tunnel_peers),
         engine_problem=problem,
     )
     if any(problems(examination)):
@@ -142,7 +142,7 @@ async def examine(config: NetworkConfig, engine: EngineNetworks) -> Examination:
     known = await asyncio.to_thread(firewall.known_containers)
     later = restart_problems(
         await engine.info(),
-        keeps_forwarding=await asyncio.to_thread(is_forwarding_kept),
+        keeps_forwarding=await asyncio.to_thread(is_forwarding_persistent),
         has_settings=await asyncio.to_thread(has_engine_settings),
     )
     return replace(
@@ -188,7 +188,7 @@ def problems(done: Examination) -> Iterator[tuple[str, str]]:
 
 def _table_problems(examination: Examination) -> Iterator[tuple[str, str]]:
     remedy = "restart the daemon, which writes the table again: systemctl restart dray-node"
-    missing = SKELETON_CHAINS - examination.chains
+    missing = BASE_CHAINS - examination.chains
     if missing:
         yield f"the nftables table dray lacks its chains {_join_sorted(missing)}", remedy
     peers = {
@@ -206,7 +206,7 @@ def _join_sorted(names: Iterable[str]) -> str:
     return ", ".join(sorted(names))
 
 
-def shell_command(step: Step, config: NetworkConfig, observed: Observed) -> str:
+def shell_command(step: Step, config: NetworkConfig, observed: ObservedNetwork) -> str:
     """Return the shell command that carries out a step."""
     if step.kind is StepKind.DOCKER_NETWORK:
         wanted = docker_network(config, int(step.command))

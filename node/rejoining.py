@@ -20,15 +20,15 @@ from dray.node_messages import Rejoin
 
 __all__ = ["command", "rejoin"]
 
-WAIT: Final = "10m"  # for the scheduler there: a large cluster is copied first
-START_LIMIT_S: Final = 30.0
+JOIN_TIMEOUT: Final = "10m"  # for the scheduler there: a large cluster is copied first
+START_TIMEOUT_S: Final = 30.0
 _SYSTEMD: Final = Path("/run/systemd/system")
 
 
 def command(message: Rejoin, token: Path, *, has_systemd: bool) -> tuple[str, ...]:
     """Return the join command; it reads the token from a file, never from an argument."""
     join = (sys.executable, "-P", "-m", "dray.cli", "join", str(message.scheduler), "--token", "-")
-    join += ("--wait", WAIT, *(("--manager",) if message.is_manager else ()))
+    join += ("--wait", JOIN_TIMEOUT, *(("--manager",) if message.is_manager else ()))
     if not has_systemd:
         return join
     # `exec`: once it returns, the file is open and can go.
@@ -55,7 +55,7 @@ def _start_join(message: Rejoin, token: Path) -> None:
     write_file(token, f"{message.token}\n".encode(), is_lasting=False)
     try:
         if has_systemd:
-            subprocess.run(argv, stdin=subprocess.DEVNULL, timeout=START_LIMIT_S, check=True)
+            subprocess.run(argv, stdin=subprocess.DEVNULL, timeout=START_TIMEOUT_S, check=True)
         else:
             with token.open("rb") as token_file:
                 subprocess.Popen(argv, stdin=token_file, start_new_session=True)

@@ -36,14 +36,14 @@ from dray.model import (
 from dray.names import RandomIds, TaskId
 from dray.node.agent.agent import ADOPTION_WAIT_S, Agent, AgentParts, AgentSettings
 from dray.node.agent.core.assignment import AssignedTasks
-from dray.node.agent.core.peers import SUBNET_FACT, is_anybody_there, network_config, subnet_fact
-from dray.node.agent.core.publication import askers
+from dray.node.agent.core.peers import SUBNET_FACT, has_other_members, network_config, subnet_fact
+from dray.node.agent.core.publication import list_dns_clients
 from dray.node.agent.core.task import TaskState
-from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.data_directory import Disk
 from dray.node.agent.disk.disk_format import Identity, NodeConfig
 from dray.node.agent.faults import Faults
 from dray.node.agent.session.identity_check import ask_for_original
-from dray.node.agent.session.image_copy import peer_image
+from dray.node.agent.session.image_copy import stream_peer_image
 from dray.node.agent.session.relays import RelayParts, Relays
 from dray.node.agent.session.reports import Reports
 from dray.node.agent.session.stream import Session, SessionParts, SessionSettings
@@ -51,9 +51,9 @@ from dray.node.agent.standalone import NoDiscovery, PlainNetwork
 from dray.node.agent.tasks.contents import Content, ContentFiles, ContentSource
 from dray.node.agent.tasks.docker_sockets import DockerSockets
 from dray.node.agent.tasks.images import PeerImage
-from dray.node.certificate.contact import SchedulerContact
 from dray.node.certificate.files import Certificate
 from dray.node.certificate.renewal import Renewal
+from dray.node.certificate.scheduler_client import SchedulerCertificateClient
 from dray.node.clones import COPY_HINT, CloneCheck, Host, copy_problem
 from dray.node.debounce import DebouncedViews
 from dray.node.dns.core.config import ServerConfig
@@ -64,19 +64,19 @@ from dray.node.gossip.core.config import Identity as GossipIdentity
 from dray.node.gossip.core.interface import Address
 from dray.node.gossip.io.service import GossipConfig, GossipService
 from dray.node.guard import Guard
+from dray.node.host_shutdown import HostShutdown, detect_host_shutdown, extend_stop_timeout
 from dray.node.ingress.proxy import Proxy
 from dray.node.ingress.requests import ProxyRequests
 from dray.node.interfaces import Discovery, NetworkConfig, NodeNetwork
-from dray.node.machine_shutdown import MachineStop, asking_for_time, machine_stop
 from dray.node.network.core.ipam import gateway
 from dray.node.network.core.table.ruleset import BRIDGE
 from dray.node.network.docker_network import EngineNetworks
-from dray.node.network.network import MachineNetwork
-from dray.node.network_keeper import NetworkKeeper
+from dray.node.network.network import OverlayNetwork
+from dray.node.network_reconciler import NetworkReconciler
 from dray.node.rejoining import rejoin
-from dray.node.resources.engine_news import tell_engine
+from dray.node.resources.engine_changes import report_engine_changes
 from dray.node.resources.gpus import NvidiaGpus
-from dray.node.resources.monitor import MachineMonitor
+from dray.node.resources.monitor import HostMonitor
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.docker.logins import read_own_login
 from dray.node.runtime.interface import Runtime
@@ -93,7 +93,7 @@ __all__ = ["Server"]
 BRIDGE_PORTS = Path("/sys/class/net", BRIDGE, "brif")  # has an entry for each container
 FAULTS_EVERY_S = 1.0
 ETCD_PORTS = (2379, 2380, STORE_PORT, PEER_PORT)  # etcd's defaults and managed etcd's
-PEERS_KEPT_S = 60.0  # how long stored peers count after a start, and until gossip knows any
+STORED_PEERS_TTL_S = 60.0  # how long stored peers count after a start, and until gossip knows any
 CLIENTS_DEBOUNCE_S = 0.01
 
 
@@ -165,8 +165,8 @@ class Server:
         """Register the node with the leader; return its identity and configuration."""
         self._log.info("joining a cluster", node=self._settings.name, node_id=identity.node_id)
         monitor = _machine(self._settings, base, dict, dict)
-        await monitor.look_at_engine()
-        await monitor.glance_at_gpus()
+        await monitor.refresh_engine_info()
+        await monitor.scan_gpus_quickly()
         await monitor.measure()
         discovery = NoDiscovery()
         agent = _agent(self._settings, base, identity, PlainNetwork(), discovery, _NoContents())
@@ -235,7 +235,7 @@ class _Node:
         self._base = base
         self._identity = identity
         self._config = config
-        self._network_keeper = NetworkKeeper(base.clock, base.log)
+        self._network_keeper = NetworkReconciler(base.clock, base.log)
         self.is_ending_containers = False
         self._gossip = GossipService(
             GossipConfig(
@@ -253,7 +253,7 @@ class _Node:
             keys=config.keyring,
         )
         socket = Path(settings.docker_host.removeprefix("unix://"))
-        self._network = MachineNetwork(
+        self._network = OverlayNetwork(
             settings.data_dir / "network",
             EngineNetworks(socket),
             clock=base.clock,
@@ -344,7 +344,7 @@ class _Node:
             return None
         return Renewal(
             certificate,
-            SchedulerContact(certificate.files, self._session.addresses, base.rng),
+            SchedulerCertificateClient(certificate.files, self._session.addresses, base.rng),
             is_connected=lambda: self._session.connection is not None,
             authorities=lambda: self._session.authorities,
             reconnect=self._session.reconnect,
@@ -376,7 +376,9 @@ class _Node:
 
     def _peer_image(self, task_id: TaskId) -> AsyncGenerator[bytes, None]:
         certificate = self._base.session.certificate
-        return peer_image(self._session, certificate, task_id, insecure=self._settings.insecure)
+        return stream_peer_image(
+            self._session, certificate, task_id, insecure=self._settings.insecure
+        )
 
     # ---- running ---------------------------------------------------------------------------------
 
@@ -384,8 +386,8 @@ class _Node:
         """Run all loops until cancelled."""
         await self._agent.load()
         self._agent.join(self._config.record.cluster_id)
-        await self._machine.look_at_engine()
-        await self._machine.glance_at_gpus()
+        await self._machine.refresh_engine_info()
+        await self._machine.scan_gpus_quickly()
         await self._machine.measure()
         self._apply(self._config)
         await asyncio.to_thread(self._metrics.start)
@@ -413,7 +415,7 @@ class _Node:
             running.result()
         except asyncio.CancelledError:
             await self._drain()
-            if (stop := await machine_stop()) is not None:
+            if (stop := await detect_host_shutdown()) is not None:
                 await self._stop_containers(stop)
             raise
         finally:
@@ -456,16 +458,16 @@ class _Node:
             await self._session.leave(drain_s)
             await self._gossip.leave()
 
-    async def _stop_containers(self, stop: MachineStop) -> None:
+    async def _stop_containers(self, stop: HostShutdown) -> None:
         """Stop all containers gracefully; they start again after the host boots."""
         self._base.log.info("the machine goes down: stopping its containers", reason=stop.name)
         self.is_ending_containers = True
         try:
-            async with asking_for_time():
+            async with extend_stop_timeout():
                 await self._agent.end_all()
         except DrayError as error:
             self._base.log.warning("not all containers were stopped", error=str(error))
-        if stop is MachineStop.RESTART:
+        if stop is HostShutdown.RESTART:
             await self._session.announce_reboot()
 
     async def _on_config(self, config: NodeConfig) -> None:
@@ -488,12 +490,12 @@ class _Node:
         disk, clock = self._base.disk, self._base.clock
         last = await asyncio.to_thread(disk.read_network)
         before = last.peers if last is not None else ()
-        kept_until_s = clock.monotonic_s() + PEERS_KEPT_S
+        kept_until_s = clock.monotonic_s() + STORED_PEERS_TTL_S
         address, closed = self._settings.advertise, _closed_ports(self._settings)
 
         def wanted_by(view: FactView) -> NetworkConfig:
             nonlocal before
-            if before and clock.monotonic_s() > kept_until_s and is_anybody_there(view):
+            if before and clock.monotonic_s() > kept_until_s and has_other_members(view):
                 before = ()  # gossip knows all members by now
             return network_config(self._config, address, view, before, closed_ports=closed)
 
@@ -514,13 +516,15 @@ class _Node:
                 state.task_id: state.address for state in states.values() if not state.is_ended
             }
             if assigned is not None and (assigned is not sent[0] or addresses != sent[1]):
-                self._dns.set_clients(askers(assigned, states.values()))
+                self._dns.set_clients(list_dns_clients(assigned, states.values()))
                 sent = (assigned, addresses)
             await self._base.clock.sleep(CLIENTS_DEBOUNCE_S)
 
     async def _follow_engine(self) -> None:
         """Report changes of the Docker Engine to the leader."""
-        await tell_engine(lambda: self._machine.engine, self._session.reconnect, self._base.clock)
+        await report_engine_changes(
+            lambda: self._machine.engine, self._session.reconnect, self._base.clock
+        )
 
     async def _collect_faults(self) -> None:
         """Collect the faults of gossip, network, DNS and clock."""
@@ -528,8 +532,8 @@ class _Node:
         while True:
             gossip = {kind: text for kind, text in self._gossip.faults() if kind in FaultKind}
             faults.tell("gossip", gossip)
-            faults.tell_faults("network", self._network.problems())
-            faults.tell_faults("dns", self._dns.problems())
+            faults.replace_faults("network", self._network.problems())
+            faults.replace_faults("dns", self._dns.problems())
             clock = self._base.clock
             off = self._session.clock_check.fault(clock.monotonic_s(), clock.unix_s())
             faults.tell("clock", {FaultKind.CLOCK_OFF: off} if off else {})
@@ -576,8 +580,8 @@ def _machine(
     base: _BaseParts,
     containers: Callable[[], Mapping[TaskId, str]],
     states: Callable[[], Mapping[TaskId, TaskState]],
-) -> MachineMonitor:
-    return MachineMonitor(
+) -> HostMonitor:
+    return HostMonitor(
         base.runtime,
         containers,
         base.faults,
@@ -600,7 +604,7 @@ def _closed_ports(settings: NodeSettings) -> tuple[int, ...]:
 
 
 def _make_node_info(
-    settings: NodeSettings, identity: Identity, life: int, monitor: MachineMonitor
+    settings: NodeSettings, identity: Identity, life: int, monitor: HostMonitor
 ) -> NodeInfo:
     engine = monitor.engine
     platform = Platform(engine.os, engine.architecture) if engine is not None else Platform()

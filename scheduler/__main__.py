@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 __all__ = ["main"]
 
-SWITCH_S: Final = 0.001  # the planning thread yields to the event loop this often
+THREAD_SWITCH_INTERVAL_S: Final = 0.001  # the planning thread yields to the event loop this often
 
 
 def main(action: str, arguments: Sequence[str]) -> int:
@@ -45,7 +45,7 @@ def main(action: str, arguments: Sequence[str]) -> int:
     configure(level=settings.log_level, log_format=settings.log_format)
     limit_heaps()
     trim_heaps()
-    sys.setswitchinterval(SWITCH_S)
+    sys.setswitchinterval(THREAD_SWITCH_INTERVAL_S)
     tune_gc(SystemClock().monotonic_s)
     asyncio.run(_serve(Server(settings, log=get_logger("scheduler"))))
     return 0

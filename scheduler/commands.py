@@ -7,13 +7,13 @@ import signal
 from collections.abc import Sequence
 from typing import Final
 
-__all__ = ["failure_of"]
+__all__ = ["run_and_get_error"]
 
-END_LIMIT_S: Final = 1.0  # for an interrupted command to remove partial output
-TEXT_CHARS_MAX: Final = 500
+INTERRUPT_GRACE_S: Final = 1.0  # for an interrupted command to remove partial output
+ERROR_CHARS_MAX: Final = 500
 
 
-async def failure_of(argv: Sequence[str], limit_s: float, told: bytes | None = None) -> str:
+async def run_and_get_error(argv: Sequence[str], limit_s: float, told: bytes | None = None) -> str:
     """Run a command; return why it failed, or an empty string on success.
 
     Args:
@@ -40,7 +40,7 @@ async def failure_of(argv: Sequence[str], limit_s: float, told: bytes | None = N
     if not process.returncode:
         return ""
     lines = stderr.decode(errors="replace").splitlines() or [f"status {process.returncode}"]
-    return lines[-1].removeprefix("dray: ")[:TEXT_CHARS_MAX]
+    return lines[-1].removeprefix("dray: ")[:ERROR_CHARS_MAX]
 
 
 async def _interrupt(process: asyncio.subprocess.Process) -> None:
@@ -49,7 +49,7 @@ async def _interrupt(process: asyncio.subprocess.Process) -> None:
         return
     process.send_signal(signal.SIGINT)
     try:
-        async with asyncio.timeout(END_LIMIT_S):
+        async with asyncio.timeout(INTERRUPT_GRACE_S):
             await process.wait()
     except TimeoutError:
         process.kill()

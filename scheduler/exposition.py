@@ -13,12 +13,12 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
-from dray.scheduler.metrics import BOUNDS_S, Durations, Metrics, Numbers
+from dray.scheduler.metrics import BUCKET_BOUNDS_S, DurationHistogram, Metrics, ScalarMetric
 
-__all__ = ["Exposition"]
+__all__ = ["MetricsCollector"]
 
 
-class Exposition(Collector):
+class MetricsCollector(Collector):
     """A Prometheus collector for one scheduler. Called from the metrics server's thread."""
 
     def __init__(self, metrics: Metrics, since_unix_s: float) -> None:
@@ -30,12 +30,12 @@ class Exposition(Collector):
         """Yield all metrics."""
         for name, metric in self._metrics.families.items():
             full = f"dray_scheduler_{name}"
-            if isinstance(metric, Durations):
+            if isinstance(metric, DurationHistogram):
                 yield self._durations(full, metric)
             else:
                 yield self._numbers(full, metric)
 
-    def _numbers(self, name: str, metric: Numbers) -> Metric:
+    def _numbers(self, name: str, metric: ScalarMetric) -> Metric:
         values = metric.values.copy()
         if metric.is_counter:
             counter = CounterMetricFamily(name, metric.text, labels=metric.names)
@@ -47,9 +47,9 @@ class Exposition(Collector):
             gauge.add_metric(labels, value)
         return gauge
 
-    def _durations(self, name: str, metric: Durations) -> Metric:
+    def _durations(self, name: str, metric: DurationHistogram) -> Metric:
         totals = itertools.accumulate(metric.counts.copy())
-        bounds = (*map(str, BOUNDS_S), "+Inf")
+        bounds = (*map(str, BUCKET_BOUNDS_S), "+Inf")
         histogram = HistogramMetricFamily(name, metric.text)
         buckets = [(bound, float(total)) for bound, total in zip(bounds, totals, strict=True)]
         histogram.add_metric([], buckets, metric.sum_s)

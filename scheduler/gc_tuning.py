@@ -19,8 +19,8 @@ __all__ = ["tune_gc", "unfreeze_all"]
 
 # Thresholds of the three generations: a full collection after 800,000 new objects takes 0.3 s of
 # processor time at most.
-COLLECT_AFTER: Final = (20_000, 10, 4)
-LONG_S: Final = 0.05  # a full collection that takes longer is followed by a freeze
+GC_THRESHOLDS: Final = (20_000, 10, 4)
+SLOW_COLLECTION_S: Final = 0.05  # a full collection that takes longer is followed by a freeze
 
 
 def tune_gc(now_s: Callable[[], float]) -> Callable[[], None]:
@@ -41,7 +41,7 @@ def tune_gc(now_s: Callable[[], float]) -> Callable[[], None]:
             return
         if phase == "start":
             start_s = now_s()
-        elif now_s() - start_s >= LONG_S:
+        elif now_s() - start_s >= SLOW_COLLECTION_S:
             gc.freeze()
 
     def end() -> None:
@@ -50,7 +50,7 @@ def tune_gc(now_s: Callable[[], float]) -> Callable[[], None]:
         gc.unfreeze()
 
     gc.callbacks.append(note)
-    gc.set_threshold(*COLLECT_AFTER)
+    gc.set_threshold(*GC_THRESHOLDS)
     return end
 
 

@@ -1,8 +1,8 @@
 """Creates a cluster (`dray init`), and raises its generation after a restore from a backup.
 
-`new_cluster` builds the cluster record and validates the IP ranges; `check_is_one` rejects servers
-that are not one etcd cluster; `make_cluster` writes the record if the store has none;
-`raise_generation` runs after a restore. `dray init` calls `run_init`.
+`new_cluster` builds the cluster record and validates the IP ranges; `check_single_etcd_cluster`
+rejects servers that are not one etcd cluster; `make_cluster` writes the record if the store has
+none; `raise_generation` runs after a restore. `dray init` calls `run_init`.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from dray.tls import Tls, TlsFiles, read_authority
 
 __all__ = [
     "Ranges",
-    "check_is_one",
+    "check_single_etcd_cluster",
     "make_cluster",
     "new_cluster",
     "raise_generation",
@@ -141,7 +141,7 @@ def new_cluster(
     return cluster, KeyringRecord((key,))
 
 
-async def check_is_one(store: Store, servers: Mapping[str, Store]) -> None:
+async def check_single_etcd_cluster(store: Store, servers: Mapping[str, Store]) -> None:
     """Refuse servers of etcd that are not members of one cluster.
 
     That happens when a package starts etcd before it is configured. Dray would use one of them by
@@ -334,7 +334,7 @@ def run_init(
         servers = {str(url): reach(url.address) for url in addresses}
         try:
             if len(servers) > 1:
-                await check_is_one(store, servers)
+                await check_single_etcd_cluster(store, servers)
             if is_restored:
                 return await raise_generation(store, above)
             await make_cluster(store, cluster, keyring)

@@ -14,14 +14,14 @@ from dray.model import NodeCondition, ServiceKey
 from dray.scheduler.store.interface import StoreStatus
 from dray.views import RoundStatus, ServiceScaling
 
-__all__ = ["BOUNDS_S", "Durations", "Labels", "Metrics", "Numbers"]
+__all__ = ["BUCKET_BOUNDS_S", "DurationHistogram", "Labels", "Metrics", "ScalarMetric"]
 
-BOUNDS_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
+BUCKET_BOUNDS_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
 Labels: TypeAlias = tuple[str, ...]
 
 
 @dataclass(slots=True)
-class Numbers:
+class ScalarMetric:
     """A counter or a gauge.
 
     Attributes:
@@ -46,22 +46,22 @@ class Numbers:
 
 
 @dataclass(slots=True)
-class Durations:
+class DurationHistogram:
     """A histogram of durations.
 
     Attributes:
         text: The help text.
-        counts: One count per bucket of `BOUNDS_S`, and one above the last bound.
+        counts: One count per bucket of `BUCKET_BOUNDS_S`, and one above the last bound.
         sum_s: The sum of all durations.
     """
 
     text: str
-    counts: list[int] = field(default_factory=lambda: [0] * (len(BOUNDS_S) + 1))
+    counts: list[int] = field(default_factory=lambda: [0] * (len(BUCKET_BOUNDS_S) + 1))
     sum_s: float = 0.0
 
     def observe(self, duration_s: float) -> None:
         """Record one duration."""
-        self.counts[bisect_left(BOUNDS_S, duration_s)] += 1
+        self.counts[bisect_left(BUCKET_BOUNDS_S, duration_s)] += 1
         self.sum_s += duration_s
 
 
@@ -72,30 +72,30 @@ class Metrics:
         """Start at zero."""
         self._leading = _unlabelled("1 while this scheduler leads")
         self._rounds = _unlabelled("Rounds of the leader", is_counter=True)
-        self._round_s = Durations("Time of a round, planning and commits")
-        self._commit_s = Durations("Time of one transaction of the leader")
+        self._round_s = DurationHistogram("Time of a round, planning and commits")
+        self._commit_s = DurationHistogram("Time of one transaction of the leader")
         self._conflicts = _unlabelled("Commits that found another writer", is_counter=True)
-        self._tasks = Numbers(
+        self._tasks = ScalarMetric(
             "Tasks that the leader created, stopped or moved", ("action",), is_counter=True
         )
         self._unplaced = _unlabelled("Slots without room, in the last round")
         self._revision = _unlabelled("Revision of the store in this copy")
-        self._store_bytes = Numbers("Database of an etcd server", ("server", "part"))
-        self._store_healthy = Numbers(
+        self._store_bytes = ScalarMetric("Database of an etcd server", ("server", "part"))
+        self._store_healthy = ScalarMetric(
             "1 while an etcd server answers and has no alarm", ("server",)
         )
-        self._nodes = Numbers("Nodes by condition, as the leader sees them", ("condition",))
-        self._scaled = Numbers(
+        self._nodes = ScalarMetric("Nodes by condition, as the leader sees them", ("condition",))
+        self._scaled = ScalarMetric(
             "Replicas of services that are scaled automatically: as decided, and the bounds",
             ("project", "service", "number"),
         )
-        self._load = Numbers(
+        self._load = ScalarMetric(
             "Load of each replica, relative to its target of automatic scaling; 1 is on target",
             ("project", "service", "target"),
         )
 
     @property
-    def families(self) -> Mapping[str, Numbers | Durations]:
+    def families(self) -> Mapping[str, ScalarMetric | DurationHistogram]:
         """All metrics, by their names after `dray_scheduler_`."""
         return {
             "leading": self._leading,
@@ -169,6 +169,6 @@ class Metrics:
             self._nodes.set(counts.get(condition, 0), condition.name.lower())
 
 
-def _unlabelled(text: str, *, is_counter: bool = False) -> Numbers:
+def _unlabelled(text: str, *, is_counter: bool = False) -> ScalarMetric:
     """Return a metric without labels, at zero."""
-    return Numbers(text, is_counter=is_counter, values={(): 0.0})
+    return ScalarMetric(text, is_counter=is_counter, values={(): 0.0})

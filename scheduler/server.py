@@ -37,18 +37,18 @@ from dray.scheduler.absent_managers import (
 )
 from dray.scheduler.access.callers import Callers
 from dray.scheduler.access.certificates import Certificates
+from dray.scheduler.access.etcd_certificates import EtcdCertificateSync, stop_etcd
 from dray.scheduler.access.secrets_keys import SecretsKeys
-from dray.scheduler.access.store_identity import StoreIdentity, stop_etcd
-from dray.scheduler.api.context import Environment
+from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.core.sealing import NO_SEALER, Sealer, read_keys
 from dray.scheduler.api.managers import ManagerService, compare_generations
 from dray.scheduler.api.service import SERVICE_NAME, ClusterService
-from dray.scheduler.backups.daily import DailyBackups, Plan
+from dray.scheduler.backups.daily import BackupConfig, DailyBackups
 from dray.scheduler.gc_tuning import unfreeze_all
 from dray.scheduler.ingress.certificates import Certificates as IngressCertificates
-from dray.scheduler.ingress.certificates import Surroundings
+from dray.scheduler.ingress.certificates import IssuerDependencies
+from dray.scheduler.ingress.config_push import proxy_nodes, push_proxy_configs
 from dray.scheduler.ingress.dns_records import DnsRecords
-from dray.scheduler.ingress.telling import proxy_nodes, tell_proxies
 from dray.scheduler.leader.cleanup import clean_up
 from dray.scheduler.leader.compaction import compact_store
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
@@ -57,10 +57,10 @@ from dray.scheduler.leader.election.prober import watch_leader
 from dray.scheduler.leader.election.state_file import StateFile
 from dray.scheduler.leader.election.witnesses import LeaderWitnesses
 from dray.scheduler.leader.leadership import SchedulerLeadership
-from dray.scheduler.leader.machines_hook import MachinesHook
+from dray.scheduler.leader.on_scale_hook import OnScaleHook
 from dray.scheduler.leader.rebalancing import Rebalancing
-from dray.scheduler.leader.resealing import reseal
-from dray.scheduler.leader.round import Rounds
+from dray.scheduler.leader.reencryption import reencrypt_secrets
+from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.leader.scaling import ScalingLoop
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
@@ -71,7 +71,11 @@ from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import AUTHORITY, content_key
 from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord
 from dray.scheduler.store.etcd import EtcdLimits, EtcdStore, Login
-from dray.scheduler.store.etcd.follow import all_answer, current_status, follow_members
+from dray.scheduler.store.etcd.member_sync import (
+    are_all_members_healthy,
+    current_status,
+    follow_members,
+)
 from dray.scheduler.store.etcd.members import EtcdMembers
 from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import Mirror
@@ -95,14 +99,14 @@ __all__ = ["Server"]
 
 NODE_SERVICE_NAME: Final = "dray.api.v1.NodeService"
 STOP_GRACE_S: Final = 2.0  # for calls in flight when the scheduler stops
-STORE_AGAIN_S: Final = 1.0
+STORE_RETRY_INTERVAL_S: Final = 1.0
 _NO_STORE_HINT: Final = (
     "start the other managers; if the cluster was recovered without this one: `dray readdress "
     "ADDRESS`; if they are lost for good: `dray recover-quorum`"
 )
-NEWS_EVERY_S: Final = 1.0  # the API's view of nodes is refreshed at least this often
+STATUS_REFRESH_INTERVAL_S: Final = 1.0  # the API's view of nodes is refreshed at least this often
 # Timeout of the election's etcd client: two renewals can fail before the lease is at risk.
-ELECTION_CALL_S: Final = 0.4  # fraction of the lease TTL
+ELECTION_TIMEOUT_FRACTION: Final = 0.4  # fraction of the lease TTL
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,11 +199,11 @@ class Server:
         """Make the parts that live as long as the scheduler."""
         sealer = await _read_sealer(self._settings.secrets_key)
         ttl_s = math.ceil(self._settings.lease_ttl_s)
-        call_s = ttl_s * ELECTION_CALL_S
+        call_s = ttl_s * ELECTION_TIMEOUT_FRACTION
         # Half the timeout per server: a slow disk responds late, and retries make it slower.
         half_s = call_s / 2
         quick = EtcdLimits(
-            call_s, attempt_s=half_s, write_s=call_s, again_s=half_s, connect_s=half_s
+            call_s, attempt_s=half_s, write_s=call_s, idempotent_write_s=half_s, connect_s=half_s
         )
         store, election_store = self._new_store_client(None), self._new_store_client(quick)
         keeper = LeaseKeeper(
@@ -269,7 +273,7 @@ class Server:
                 self._log.warning(
                     "the store does not answer", error=str(error), hint=_NO_STORE_HINT
                 )
-                await self._clock.sleep(STORE_AGAIN_S)
+                await self._clock.sleep(STORE_RETRY_INTERVAL_S)
         if item is None:
             return None
         record = decode_as(item, AuthorityRecord)
@@ -352,7 +356,7 @@ class Server:
 
         has_store = certificates is not None and certificates.has_store
         runs_store = has_store and self._etcd_files is not None
-        environment = Environment(
+        environment = ApiEnvironment(
             memory.scheduler_id,
             __version__,
             parts.store,
@@ -400,9 +404,9 @@ class Server:
             await members.close()
 
     def _make_exposition(self) -> Collector:
-        from dray.scheduler.exposition import Exposition
+        from dray.scheduler.exposition import MetricsCollector
 
-        return Exposition(self._metrics, self._began_unix_s)
+        return MetricsCollector(self._metrics, self._began_unix_s)
 
     async def _supervise(
         self, parts: _Parts, memory: StateFile, certificates: Certificates | None
@@ -433,13 +437,13 @@ class Server:
                     first, lambda: self._etcd_tls, lambda: self._stores, self._clock
                 ),
             )
-            identity = StoreIdentity(
+            identity = EtcdCertificateSync(
                 files,
                 memory.scheduler_id,
                 parts.sealer,
                 parts.store,
                 self._set_etcd_tls,
-                lambda: all_answer(parts.store, self._etcd_tls),
+                lambda: are_all_members_healthy(parts.store, self._etcd_tls),
                 self._log,
             )
             supervisor.add("store identity", lambda: identity.run(parts.mirror, self._clock))
@@ -452,7 +456,7 @@ class Server:
         settings = self._settings
         if not settings.backup_keep or settings.secrets_key is None:
             return None
-        plan = Plan(
+        plan = BackupConfig(
             settings.backup_dir, settings.backup_hour, settings.backup_keep, settings.secrets_key
         )
         return DailyBackups(
@@ -465,7 +469,7 @@ class Server:
         parts.leadership.begin(streams)
         self._metrics.set_leading(True)
 
-        current: Rounds | None = None
+        current: SchedulingLoop | None = None
 
         def on_news(status: RoundStatus | None) -> None:
             if current is None:
@@ -481,9 +485,9 @@ class Server:
                     replaced=current.replaced.by_service,
                 )
 
-        def rounds() -> Rounds:
+        def rounds() -> SchedulingLoop:
             nonlocal current
-            current = Rounds(
+            current = SchedulingLoop(
                 term,
                 store=parts.store,
                 mirror=parts.mirror,
@@ -537,7 +541,7 @@ class Server:
         )
         supervisor.add(
             "resealing",
-            lambda: reseal(
+            lambda: reencrypt_secrets(
                 parts.store, parts.mirror, parts.sealer, term.fence, self._clock, self._log
             ),
         )
@@ -557,7 +561,7 @@ class Server:
         supervisor.add("rebalancing", rebalancing.run)
         if not self._settings.on_scale:
             return
-        hook = MachinesHook(
+        hook = OnScaleHook(
             self._settings.on_scale,
             term.fence,
             store=parts.store,
@@ -600,7 +604,7 @@ class Server:
             infos = (streams.observations.info(node_id) for node_id in sorted(proxy_nodes(tasks())))
             return tuple(info.advertise_address for info in infos if info is not None)
 
-        dependencies = Surroundings(
+        dependencies = IssuerDependencies(
             parts.store,
             parts.mirror,
             parts.sealer,
@@ -614,7 +618,7 @@ class Server:
         supervisor.add("ingress certificates", lambda: IngressCertificates(dependencies).run())
         supervisor.add(
             "ingress",
-            lambda: tell_proxies(
+            lambda: push_proxy_configs(
                 parts.mirror, streams, tasks, parts.sealer, self._clock, self._log
             ),
         )
@@ -625,7 +629,7 @@ class Server:
             parts.leadership.refresh()
             self._metrics.observe_nodes(parts.leadership.conditions())
             self._metrics.set_revision(parts.mirror.revision)
-            await sleep_in_step(self._clock, NEWS_EVERY_S)
+            await sleep_in_step(self._clock, STATUS_REFRESH_INTERVAL_S)
 
 
 def _import_numpy() -> None:

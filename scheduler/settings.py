@@ -8,7 +8,7 @@ from typing import Annotated, ClassVar, Self
 
 from pydantic import Field, SecretStr, model_validator
 
-from dray.access.authority import CERTIFICATE_S
+from dray.access.authority import CERTIFICATE_VALIDITY_S
 from dray.addresses import HostPort
 from dray.errors import InvalidRequest
 from dray.scheduler.planning.node_classes import node_classes
@@ -78,7 +78,7 @@ class SchedulerSettings(DaemonSettings):
         "`dray secrets rotate` writes them.",
     )
     certificate_life_s: DurationS = Field(
-        CERTIFICATE_S,
+        CERTIFICATE_VALIDITY_S,
         ge=60.0,
         le=365 * 86_400.0,
         description="How long certificates of the cluster are valid; machines renew theirs when a "

@@ -36,8 +36,8 @@ from dray.model import (
     string_map,
 )
 from dray.names import ID_BYTES, ClusterId, NodeId, RequestId, TaskId, id_text
-from dray.scheduler.nodes.core.conditions import Finding
-from dray.scheduler.planning.placement import PlacementNode, RunningShare, TaskGroup
+from dray.scheduler.nodes.core.conditions import ProbeFinding
+from dray.scheduler.planning.placement import PlacementNode, RunningTasks, TaskGroup
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = [
@@ -254,15 +254,17 @@ def a_snapshot(
 
 def a_share(
     service: str = "web", count: int = 1, reservations: ResourceReservations | None = None
-) -> RunningShare:
+) -> RunningTasks:
     """Return tasks of one service as placement sees them on a node."""
-    return RunningShare(a_key(service), count, reservations or ResourceReservations())
+    return RunningTasks(a_key(service), count, reservations or ResourceReservations())
 
 
-def a_finding(reach: ReachKind, since_s: float, *, has_met: bool = True) -> Finding:
+def a_finding(reach: ReachKind, since_s: float, *, has_met: bool = True) -> ProbeFinding:
     """Return what a reporter found about a node, since then on the leader's clock."""
     last_contact_s = 1.0 if has_met else None
-    return Finding(WitnessEvidence(node_id(2), node_id(1), 1, reach, 0.0, last_contact_s), since_s)
+    return ProbeFinding(
+        WitnessEvidence(node_id(2), node_id(1), 1, reach, 0.0, last_contact_s), since_s
+    )
 
 
 def a_placement_node(
@@ -275,7 +277,7 @@ def a_placement_node(
     labels: Mapping[str, str] | None = None,
     taints: tuple[Taint, ...] = (),
     platform: Platform | None = None,
-    running: tuple[RunningShare, ...] = (),
+    running: tuple[RunningTasks, ...] = (),
 ) -> PlacementNode:
     """Return node n1, n2 … as placement sees it: 4 CPUs and 8 GiB."""
     return PlacementNode(

@@ -27,7 +27,7 @@ from dray.names import NodeId, TaskId, id_text
 from dray.node.dns.core.names import labels_of
 from dray.node.dns.core.resolver import Answer, resolve
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query, parse_query
-from dray.node.dns.core.zone import NODE_ASKER, Asker, Zone, ZoneConfig
+from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, Zone, ZoneConfig
 from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
 from dray.node.gossip.core.facts.store import FactStore, View
 
@@ -53,9 +53,9 @@ def node_id(name: str) -> NodeId:
     return NodeId(id_text(hashlib.sha256(name.encode()).digest()[:16]))
 
 
-def an_asker(project: str = "shop", *networks: str) -> Asker:
+def an_asker(project: str = "shop", *networks: str) -> DnsClient:
     """Return a client of a project, on its default network unless others are named."""
-    return Asker(project, frozenset(networks or (f"{project}_default",)))
+    return DnsClient(project, frozenset(networks or (f"{project}_default",)))
 
 
 def an_endpoint(
@@ -125,7 +125,7 @@ class World:
         self,
         name: str,
         rtype: str = "A",
-        asker: Asker = NODE_ASKER,
+        asker: DnsClient = HOST_CLIENT,
         *,
         size_bytes_max: int = TCP_BYTES_MAX,
         payload: int | None = None,
@@ -138,7 +138,7 @@ class World:
         assert isinstance(answer, Answer), f"{name} is not the zone's"
         return dns.message.from_wire(answer.variants[0])
 
-    def addresses(self, name: str, asker: Asker = NODE_ASKER, rtype: str = "A") -> list[str]:
+    def addresses(self, name: str, asker: DnsClient = HOST_CLIENT, rtype: str = "A") -> list[str]:
         """Return the addresses at a name, sorted; none for a name that is not the zone's."""
         self.zone.update(self.view())
         if not self.zone.find(labels_of(name), asker).is_ours:

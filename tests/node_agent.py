@@ -31,8 +31,8 @@ from dray.model import (
 )
 from dray.names import ClusterId, NodeId, TaskId, id_text
 from dray.node.agent.agent import Agent, AgentParts, AgentSettings
-from dray.node.agent.core.assignment import NotAccepted
-from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.core.assignment import RejectedAssignment
+from dray.node.agent.disk.data_directory import Disk
 from dray.node.agent.singletons import NoGuard, SingletonGuard
 from dray.node.agent.standalone import NoDiscovery, PlainNetwork
 from dray.node.agent.tasks.contents import Content, ContentFiles
@@ -164,7 +164,7 @@ class Rig:
         entries: tuple[TaskSpecEntry, ...] = (),
         parts: ProjectParts | None = None,
         epoch: Epoch = EPOCH,
-    ) -> NotAccepted | None:
+    ) -> RejectedAssignment | None:
         """Tell the agent what to run."""
         self.revision += 1
         specs = entries or (an_entry(),)

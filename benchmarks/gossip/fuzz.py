@@ -30,7 +30,7 @@ from dray.node.gossip.core.interface import (
     StreamReceived,
 )
 from dray.node.gossip.core.swim import SwimCore
-from dray.node.gossip.core.wire.sealing import SALT_BYTES, Opened, Sealer
+from dray.node.gossip.core.wire.sealing import SALT_BYTES, Decrypted, Sealer
 from tests.simulation.gossip.cluster import CLUSTER_ID, PORT, GossipCluster, node_id_of
 from tests.simulation.gossip.test_seeds import publication
 from tests.simulation.gossip.world import LinkQuality
@@ -161,7 +161,7 @@ def fuzz(count: int, seed: int = 1) -> dict[str, object]:
             tracemalloc.reset_peak()
             found = receiver.open(sealed)
             given[kind] += 1
-            if isinstance(found, Opened):
+            if isinstance(found, Decrypted):
                 opened[kind] += 1
                 _check(core.handle(_event(found.plain, number, is_stream=is_stream), now_s), core)
             _, peak = tracemalloc.get_traced_memory()

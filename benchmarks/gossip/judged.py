@@ -19,12 +19,12 @@ from dray.names import NodeId, SchedulerId
 from dray.node_messages import EvidenceReport, Hello, NodeConfig, Ping, Pong, Up, Welcome
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.core.sessions import (
-    TICK_S,
-    Judged,
+    TICK_INTERVAL_S,
+    ConditionsChanged,
     Opened,
     Received,
+    SendMessage,
     Sessions,
-    Tell,
     Ticked,
 )
 from tests.builders import CLUSTER_ID, a_node, an_id, an_info
@@ -76,7 +76,7 @@ class _Leader:
 
     def tick(self) -> set[NodeId]:
         """Let a tick pass; return the nodes that are down from now on."""
-        self._cluster.world.run_for(TICK_S)
+        self._cluster.world.run_for(TICK_INTERVAL_S)
         now_s, living = self._cluster.world.now_s, set(self._cluster.running())
         for name in sorted(living):
             found = self._cluster.core(name).evidence(now_s)
@@ -92,9 +92,9 @@ class _Leader:
         names = {stream: name for name, stream in self._streams.items()}
         for effect in self.sessions.handle(Ticked(frozenset(self._ids.values()), now_s), now_s):
             match effect:
-                case Tell(stream, Ping(sequence)):
+                case SendMessage(stream, Ping(sequence)):
                     self._send(names[stream], Pong(sequence), self._way_s() + self._way_s())
-                case Judged(changes):
+                case ConditionsChanged(changes):
                     down |= {each.node_id for each in changes if each.after is NodeCondition.DOWN}
         return down
 
@@ -120,14 +120,14 @@ def _of_size(size: int, loss: float, runs: int, *, has_echoes: bool) -> dict[str
         cluster = large_cluster(size, seed, has_echoes=has_echoes)
         cluster.world.quality = LinkQuality(loss=loss)
         leader = _Leader(cluster, loss, random.Random(seed))
-        for _ in range(round(SETTLE_S / TICK_S)):
+        for _ in range(round(SETTLE_S / TICK_INTERVAL_S)):
             leader.tick()
-        false_deaths += sum(len(leader.tick()) for _ in range(round(RUN_S / TICK_S)))
+        false_deaths += sum(len(leader.tick()) for _ in range(round(RUN_S / TICK_INTERVAL_S)))
         victim = cluster.names[seed % size]
         cluster.world.crash(cluster.host(victim))
         begin_s = cluster.world.now_s
         dead = node_id_of(victim)
-        for _ in range(round(LIMIT_S / TICK_S)):
+        for _ in range(round(LIMIT_S / TICK_INTERVAL_S)):
             if dead in leader.tick():
                 break
         took_s.append(cluster.world.now_s - begin_s)

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from dray.model import FactKey, MemberState
-from dray.node.gossip.core.interface import PublishFact, RanLate
+from dray.node.gossip.core.interface import LoopLagged, PublishFact
 from tests.simulation.gossip.cluster import GossipCluster, node_id_of
 from tests.simulation.gossip.large import large_cluster
 from tests.simulation.gossip.world import LinkQuality
@@ -88,7 +88,7 @@ def starved(cluster: GossipCluster, rng: random.Random) -> dict[str, float | Non
     def run_late() -> bool:
         for name in cluster.running():
             if rng.random() < LATE_SHARE:
-                cluster.command(name, RanLate(LATE_S))
+                cluster.command(name, LoopLagged(LATE_S))
         return False
 
     until_s = cluster.world.now_s + STARVED_S

@@ -27,7 +27,7 @@ from dray.names import NodeId
 from dray.scheduler.planning.placement import (
     ClusterView,
     PlacementNode,
-    RunningShare,
+    RunningTasks,
     TaskGroup,
     cluster_view,
     place,
@@ -69,11 +69,11 @@ def half_empty(seed: int, nodes: int, stay: float) -> ClusterView:
         groups.append(TaskGroup(ServiceKey("shop", name), spec, (SlotKey("shop", name, 1),), 1))
     placed = {each.slot.service: each.node_id for each in place(cluster_view(fleet), groups).placed}
     rng = np.random.default_rng(seed)
-    running: dict[NodeId, list[RunningShare]] = {}
+    running: dict[NodeId, list[RunningTasks]] = {}
     for group in groups:
         where = placed.get(group.service.service)
         if where is not None and rng.random() < stay:
-            share = RunningShare(group.service, 1, group.spec.task.reservations, group.spec)
+            share = RunningTasks(group.service, 1, group.spec.task.reservations, group.spec)
             running.setdefault(where, []).append(share)
     return cluster_view(
         [replace(node, running=tuple(running.get(node.node_id, ()))) for node in fleet]

@@ -22,7 +22,7 @@ from benchmarks.placement.workload import Kind, Workload
 from dray.scheduler.planning.placement.score import (
     Columns,
     Demand,
-    Mix,
+    TaskMix,
     device_for,
     make_mix,
     score_rows,
@@ -235,7 +235,7 @@ class OurPolicy(_Placing):
         self._counts = [0.0] * len(workload.kinds)
         self._arrived = 0.0
         self._renew_at = 0.0
-        self._mix: Mix | None = None
+        self._mix: TaskMix | None = None
         self._cache: dict[int, _Cached] = {}
 
     def arrived(self, sim: Simulation, number: int) -> None:

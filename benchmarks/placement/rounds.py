@@ -1,7 +1,8 @@
 """Plays a trace through the engine in the rounds of a leader, to compare it with the simulation.
 
-The same trace goes through `place` and `folded`: every round places so many tasks, each a service
-of its own, by the mix of what runs and of what it has to place, and the next round sees them run.
+The same trace goes through `place` and `update_view`: every round places so many tasks, each a
+service of its own, by the mix of what runs and of what it has to place, and the next round sees
+them run.
 """
 
 from __future__ import annotations
@@ -26,11 +27,11 @@ from dray.model import (
 from dray.names import NodeId
 from dray.scheduler.planning.placement import (
     PlacementNode,
-    RunningShare,
+    RunningTasks,
     TaskGroup,
     cluster_view,
-    folded,
     place,
+    update_view,
 )
 
 __all__ = ["measure_rounds"]
@@ -67,7 +68,7 @@ def _placed(
             kind = tasks[start + placed.slot.slot - 1]
             kinds.append(kind)
             spec = specs[kind]
-            share = RunningShare(
+            share = RunningTasks(
                 ServiceKey(PROJECT, f"{placed.slot.service}-{start}"),
                 1,
                 spec.task.reservations,
@@ -78,7 +79,7 @@ def _placed(
             nodes[placed.node_id] = changed[placed.node_id] = replace(
                 node, running=(*node.running, share)
             )
-        view = folded(view, changed.values())
+        view = update_view(view, changed.values())
     demand, taken = _sums(tasks), _sums(kinds)
     names = ("pods", "cpu", "memory", "gpu")
     return {name: round(100 * taken[name] / demand[name], 2) for name in names}

@@ -30,11 +30,11 @@ from dray.scheduler.planning.placement import (
     PlacedGroup,
     PlacementNode,
     Placer,
-    RunningShare,
+    RunningTasks,
     TaskGroup,
     cluster_view,
-    folded,
     place,
+    update_view,
 )
 
 __all__ = ["SPEED", "measure_speed"]
@@ -208,7 +208,7 @@ def full_nodes(nodes: int, services: int, each: int) -> list[PlacementNode]:
         replace(
             node,
             running=tuple(
-                RunningShare(keys[service], count, specs[service].task.reservations, specs[service])
+                RunningTasks(keys[service], count, specs[service].task.reservations, specs[service])
                 for service, count in held.items()
             ),
         )
@@ -251,7 +251,7 @@ def small_rounds(zones: int = 1) -> Figures:
         gone = [int(row) for row in rng.choice(10_000, 10, replace=False)]
         changed = [one_less(view.nodes[row]) for row in gone]
         start_s, start_cpu_s = time.perf_counter(), time.process_time()
-        view = folded(view, changed)
+        view = update_view(view, changed)
         place(view, groups)
         took_s.append(time.perf_counter() - start_s)
         took_cpu_s.append(time.process_time() - start_cpu_s)

@@ -22,7 +22,7 @@ from dray.cli.access.saved_context import SavedContext
 from dray.cli.exit_status import UsageError
 from dray.errors import DrayError, FailedPrecondition
 
-__all__ = ["Contexts", "check_name", "config_folder"]
+__all__ = ["Contexts", "check_name", "config_directory"]
 
 _BYTES_MAX: Final = 65_536
 _NAME: Final = re.compile(r"[A-Za-z0-9:][A-Za-z0-9._:@-]{0,127}", re.ASCII)
@@ -30,7 +30,7 @@ _FILE: Final = "context.toml"
 _PREVIOUS_CERT_FILE: Final = "previous.pem"  # the certificate before the last renewal
 
 
-def config_folder(environment: Mapping[str, str]) -> Path:
+def config_directory(environment: Mapping[str, str]) -> Path:
     """Return the user's dray configuration directory."""
     home = environment.get("XDG_CONFIG_HOME") or str(Path(environment.get("HOME", "/"), ".config"))
     return Path(home) / "dray"
@@ -40,7 +40,7 @@ class Contexts:
     """The contexts that one user has saved on this host."""
 
     def __init__(self, folder: Path) -> None:
-        """Store contexts in a directory, normally `config_folder`."""
+        """Store contexts in a directory, normally `config_directory`."""
         self._directory = folder
         self._current_file = folder / "context"
         self._contexts_directory = folder / "contexts"
@@ -152,14 +152,14 @@ class Contexts:
         """Swap in the previous certificate if only that one is valid now; return the context."""
         from dataclasses import replace
 
-        from dray.access.reading import is_fallback, valid_until_unix_s
+        from dray.access.certificate_info import should_use_previous, valid_until_unix_s
 
         with contextlib.suppress(OSError, DrayError):  # the connection reports what is wrong
             previous, authorities = (
                 (saved.folder / _PREVIOUS_CERT_FILE).read_bytes(),
                 saved.ca.read_bytes(),
             )
-            if is_fallback(previous, saved.cert.read_bytes(), authorities, now_unix_s):
+            if should_use_previous(previous, saved.cert.read_bytes(), authorities, now_unix_s):
                 restored = replace(saved, ends_unix_s=valid_until_unix_s(previous))
                 self.renewed(restored, certificate=previous, authorities=authorities)
                 return restored

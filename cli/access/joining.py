@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from dray.access.authority import certificate_request, key_pem, new_key
 from dray.access.token import Token
 from dray.addresses import HostPort
-from dray.cli.access.contact import Met, meet
+from dray.cli.access.tls_probe import ProbeResult, probe_scheduler
 from dray.cli.exit_status import UsageError
 from dray.client import Client, ClientLimits
 from dray.clock import SystemClock
@@ -27,17 +27,17 @@ from dray.tls import Tls
 if TYPE_CHECKING:
     from dray.views import JoinResponse
 
-__all__ = ["Admitted", "enter", "read_token", "until_met"]
+__all__ = ["JoinResult", "join_with_token", "read_token", "wait_for_scheduler"]
 
 TOKEN_VARIABLE: Final = "DRAY_TOKEN"  # noqa: S105  (a name)
 _LINE_MAX: Final = 1_000
-CLOCKS_APART_S: Final = 300.0  # more skew makes logs misleading; certificates tolerate a day
+CLOCK_SKEW_MAX_S: Final = 300.0  # more skew makes logs misleading; certificates tolerate a day
 _RETRY_INTERVAL_S: Final = 1.0
 _LIMITS: Final = ClientLimits(call_s=20.0, attempt_s=10.0, unreachable_s=3.0)
 
 
 @dataclass(frozen=True, slots=True)
-class Admitted:
+class JoinResult:
     """The credentials that a node or user has after joining.
 
     Attributes:
@@ -60,7 +60,7 @@ class Admitted:
     @property
     def clock_problem(self) -> str:
         """A message about excessive clock skew; empty if there is none."""
-        if abs(self.ahead_s) <= CLOCKS_APART_S:
+        if abs(self.ahead_s) <= CLOCK_SKEW_MAX_S:
             return ""
         side = "ahead of" if self.ahead_s > 0 else "behind"
         return f"this machine's clock is {_format_duration(abs(self.ahead_s))} {side} the cluster's"
@@ -87,9 +87,9 @@ def read_token(given: str | None, environment: Mapping[str, str]) -> str:
     return text
 
 
-async def enter(
+async def join_with_token(
     address: HostPort, text: str, *, node_id: str = "", node_name: str = "", cluster_id: str = ""
-) -> Admitted:
+) -> JoinResult:
     """Join a cluster with a token.
 
     Args:
@@ -110,7 +110,7 @@ async def enter(
     """
     token, key, clock = Token.parse(text), new_key(), SystemClock()
     tls = token.tls(clock.unix_s())
-    if await asyncio.to_thread(meet, address, tls) is Met.OTHERS:
+    if await asyncio.to_thread(probe_scheduler, address, tls) is ProbeResult.OTHERS:
         raise FailedPrecondition(
             f"{address} belongs to another cluster than this token",
             hint="copy both from one line that `dray token` has printed",
@@ -123,13 +123,13 @@ async def enter(
                 certificate_request(key), node_id=node_id, node_name=node_name
             )
     except Unavailable as error:
-        if await asyncio.to_thread(meet, address, tls) is not Met.REFUSES:
+        if await asyncio.to_thread(probe_scheduler, address, tls) is not ProbeResult.REFUSES:
             raise
         raise FailedPrecondition(
             f"{address} does not accept this token: it has expired, was used up or was revoked",
             hint="get a new one: `dray token` for a machine, `dray token --user NAME` for a person",
         ) from error
-    admitted = Admitted(reply, key_pem(key), clock.unix_s() - reply.now_unix_s)
+    admitted = JoinResult(reply, key_pem(key), clock.unix_s() - reply.now_unix_s)
     if node_id and admitted.clock_problem:
         raise FailedPrecondition(
             admitted.clock_problem,
@@ -138,7 +138,7 @@ async def enter(
     return admitted
 
 
-async def until_met(address: HostPort, text: str, limit_s: float) -> None:
+async def wait_for_scheduler(address: HostPort, text: str, limit_s: float) -> None:
     """Wait until a scheduler responds at an address and accepts a token.
 
     Raises:
@@ -149,9 +149,9 @@ async def until_met(address: HostPort, text: str, limit_s: float) -> None:
     while True:
         left_s = limit_s - (clock.monotonic_s() - began_s)
         try:
-            met = await asyncio.to_thread(meet, address, token.tls(clock.unix_s()))
-            if met is Met.OURS or left_s <= 0:
-                return  # on timeout, `enter` reports the error
+            met = await asyncio.to_thread(probe_scheduler, address, token.tls(clock.unix_s()))
+            if met is ProbeResult.OURS or left_s <= 0:
+                return  # on timeout, `join_with_token` reports the error
         except DrayError:
             if left_s <= 0:
                 raise

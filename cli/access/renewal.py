@@ -21,19 +21,19 @@ from dray.cli.access.saved_context import SavedContext
 if TYPE_CHECKING:
     from dray.client import Client
 
-__all__ = ["begin", "is_due", "is_misdated", "renew"]
+__all__ = ["is_due", "is_misdated", "renew", "start_renewal"]
 
 # Certificates last 90 days. Renewing daily distributes a rotated CA to every user.
-BEFORE_S: Final = 89 * 86_400.0
+RENEW_BEFORE_EXPIRY_S: Final = 89 * 86_400.0
 _VALIDITY_MAX_S: Final = 91 * 86_400.0  # certificates are backdated by one day
-AGAIN_S: Final = 3_600.0  # after any attempt; shorter when expiry is near
-AGAIN_SHARE: Final = 0.1  # of the remaining validity
+RETRY_INTERVAL_S: Final = 3_600.0  # after any attempt; shorter when expiry is near
+RETRY_FRACTION: Final = 0.1  # of the remaining validity
 _MARKER_FILE: Final = "renewing"  # its mtime is the time of the last attempt
 
 
 def is_due(saved: SavedContext, now_unix_s: float) -> bool:
     """Return whether a context should be renewed."""
-    return saved.ends_unix_s - now_unix_s <= BEFORE_S
+    return saved.ends_unix_s - now_unix_s <= RENEW_BEFORE_EXPIRY_S
 
 
 def is_misdated(saved: SavedContext, now_unix_s: float) -> bool:
@@ -41,13 +41,13 @@ def is_misdated(saved: SavedContext, now_unix_s: float) -> bool:
     return not 0 < saved.ends_unix_s - now_unix_s <= _VALIDITY_MAX_S
 
 
-def begin(saved: SavedContext, environment: Mapping[str, str], now_unix_s: float) -> None:
+def start_renewal(saved: SavedContext, environment: Mapping[str, str], now_unix_s: float) -> None:
     """Spawn the renewal process, unless one was tried recently. Blocks only on the disk.
 
     The caller does not wait for the result.
     """
     mark = saved.folder / _MARKER_FILE
-    retry_interval_s = min(AGAIN_S, AGAIN_SHARE * (saved.ends_unix_s - now_unix_s))
+    retry_interval_s = min(RETRY_INTERVAL_S, RETRY_FRACTION * (saved.ends_unix_s - now_unix_s))
     try:
         if mark.exists() and 0 <= now_unix_s - mark.stat().st_mtime < retry_interval_s:
             return
@@ -80,7 +80,7 @@ async def renew(client: Client, saved: SavedContext, contexts: Contexts) -> Save
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
     from dray.access.authority import PrivateKey, certificate_request, valid_until_unix_s
-    from dray.cli.views.text import word
+    from dray.cli.views.text import enum_name
 
     key = load_pem_private_key(await asyncio.to_thread(saved.key.read_bytes), None)
     assert isinstance(key, PrivateKey), "a key that `dray login` did not make"
@@ -95,7 +95,7 @@ async def renew(client: Client, saved: SavedContext, contexts: Contexts) -> Save
         saved,
         # Keep the address that the user typed first: it may be the only one reachable from here.
         hosts=tuple(dict.fromkeys((saved.hosts[0], *(addresses or saved.hosts))))[:ADDRESSES_MAX],
-        role=word(account.role) if account else saved.role,
+        role=enum_name(account.role) if account else saved.role,
         projects=account.projects if account else saved.projects,
         ends_unix_s=valid_until_unix_s(reply.certificate),
     )

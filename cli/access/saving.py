@@ -10,13 +10,13 @@ from dray.addresses import ADDRESSES_MAX, HostPort
 from dray.cli.access.contexts import Contexts
 from dray.cli.access.saved_context import SavedContext
 from dray.cli.exit_status import UsageError
-from dray.cli.views.text import word
+from dray.cli.views.text import enum_name
 from dray.client import Client, ClientLimits
 from dray.errors import DrayError
 from dray.tls import Tls
 from dray.views import User
 
-__all__ = ["save_access", "user_of"]
+__all__ = ["fetch_user", "save_access"]
 
 _HOST_MAX: Final = 60  # characters of a host in a context's name
 _LIMITS: Final = ClientLimits(call_s=5.0, attempt_s=5.0, unreachable_s=3.0)
@@ -52,7 +52,7 @@ def save_access(
         tuple(dict.fromkeys(hosts))[:ADDRESSES_MAX],
         cluster_id,
         user,
-        word(known.role) if known else "",
+        enum_name(known.role) if known else "",
         known.projects if known else (),
         valid_until_unix_s(tls.cert),
     )
@@ -61,7 +61,7 @@ def save_access(
     return saved
 
 
-async def user_of(hosts: Sequence[HostPort], tls: Tls, name: str) -> User | None:
+async def fetch_user(hosts: Sequence[HostPort], tls: Tls, name: str) -> User | None:
     """Fetch the cluster's record of a user; None if that fails.
 
     Errors are ignored: a user who has just spent a token must still get a context.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import JoinToken
 
-__all__ = ["Made", "make", "own_authority"]
+__all__ = ["CreatedToken", "create_token", "read_ca_key"]
 
 _COMMANDS: Final = {
     TokenKind.WORKER: "dray join {address} --token {token}",
@@ -32,7 +32,7 @@ _COMMANDS: Final = {
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class Made:
+class CreatedToken:
     """A new token.
 
     Attributes:
@@ -50,7 +50,7 @@ class Made:
         return f"Made({self.token!r})"
 
 
-def own_authority(context: Context) -> PublicKey:
+def read_ca_key(context: Context) -> PublicKey:
     """Return the public key of the cluster's signing CA. Blocks on the disk.
 
     Raises:
@@ -69,7 +69,7 @@ def own_authority(context: Context) -> PublicKey:
     )
 
 
-async def make(
+async def create_token(
     client: Client,
     authority: PublicKey,
     kind: TokenKind,
@@ -78,7 +78,7 @@ async def make(
     ttl_s: float | None = None,
     uses_max: int | None = None,
     hosts: Sequence[HostPort],
-) -> Made:
+) -> CreatedToken:
     """Create a token.
 
     Args:
@@ -102,7 +102,7 @@ async def make(
         token, authority=_first_public_key(reply.authority) or authority
     ).text
     address = await _public_address(client, hosts)
-    return Made(text, reply.token, _COMMANDS[kind].format(address=address, token=text))
+    return CreatedToken(text, reply.token, _COMMANDS[kind].format(address=address, token=text))
 
 
 async def _public_address(client: Client, hosts: Sequence[HostPort]) -> str:

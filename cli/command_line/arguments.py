@@ -11,12 +11,12 @@ from dray.errors import InvalidRequest
 
 __all__ = [
     "add_compose",
+    "add_compose_load_flags",
     "add_format",
-    "add_reading",
-    "add_waiting",
+    "add_wait_flags",
     "duration_s",
-    "moment_unix_s",
-    "past_unix_s",
+    "parse_past_time",
+    "parse_time",
     "revision",
     "scale",
 ]
@@ -35,14 +35,14 @@ def duration_s(text: str) -> float:
         raise argparse.ArgumentTypeError(str(error)) from error
 
 
-def past_unix_s(text: str) -> float:
-    """Parse the value of `--since` or `--until` into Unix time; see `moment_unix_s`."""
+def parse_past_time(text: str) -> float:
+    """Parse the value of `--since` or `--until` into Unix time; see `parse_time`."""
     from dray.clock import SystemClock
 
-    return moment_unix_s(text, SystemClock().unix_s())
+    return parse_time(text, SystemClock().unix_s())
 
 
-def moment_unix_s(text: str, now_s: float) -> float:
+def parse_time(text: str, now_s: float) -> float:
     """Parse a time into Unix seconds, as `docker logs --since` does.
 
     Args:
@@ -101,7 +101,7 @@ def add_format(parser: argparse.ArgumentParser, *formats: OutputFormat) -> None:
     parser.add_argument("--format", choices=names, help="output format")
 
 
-def add_reading(
+def add_compose_load_flags(
     parser: argparse.ArgumentParser, *, directory: str, profile: str, env_file: str
 ) -> None:
     """Add `--project-directory`, `--profile` and `--env-file`, with the given help texts."""
@@ -122,7 +122,7 @@ def add_compose(parser: argparse.ArgumentParser) -> None:
         help="Compose file; repeat to merge (default: $COMPOSE_FILE, compose.yaml here or above)",
     )
     parser.add_argument("-p", "--project-name", metavar="NAME", help="name of the project")
-    add_reading(
+    add_compose_load_flags(
         parser,
         directory="base directory of relative paths",
         profile='profile to activate; repeat for more, "*" means all',
@@ -135,7 +135,7 @@ def add_compose(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def add_waiting(parser: argparse.ArgumentParser) -> None:
+def add_wait_flags(parser: argparse.ArgumentParser) -> None:
     """Add `--detach` and `--timeout`."""
     parser.add_argument("-d", "--detach", action="store_true", help="do not wait for the result")
     parser.add_argument(

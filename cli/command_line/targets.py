@@ -12,19 +12,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from dray.cli.command_line.arguments import add_reading
+from dray.cli.command_line.arguments import add_compose_load_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
 
 __all__ = [
-    "Named",
     "NoProject",
+    "ServiceTarget",
     "add_project",
-    "named",
-    "project_if_said",
-    "project_of",
-    "services_here",
-    "services_of",
+    "explicit_project",
+    "local_services",
+    "parse_services",
+    "parse_target",
+    "resolve_project",
 ]
 
 
@@ -33,7 +33,7 @@ class NoProject(UsageError):
 
 
 @dataclass(frozen=True, slots=True)
-class Named:
+class ServiceTarget:
     """A project, optionally one of its services, and optionally a slot (0 if none)."""
 
     project: str
@@ -65,7 +65,7 @@ def add_project(
         metavar="FILE",
         help="Compose file that has the project's name",
     )
-    add_reading(
+    add_compose_load_flags(
         parser,
         directory="directory of that file, as given to `up`",
         profile="accepted without effect: services of all profiles are included",
@@ -73,9 +73,9 @@ def add_project(
     )
 
 
-def named(
+def parse_target(
     text: str, given: argparse.Namespace, context: Context, *, has_slot: bool = True
-) -> Named:
+) -> ServiceTarget:
     """Parse `[PROJECT/]SERVICE[.SLOT]`, or without `has_slot` `[PROJECT/]SERVICE`.
 
     Raises:
@@ -90,17 +90,17 @@ def named(
         raise UsageError(f"{text!r} does not name a service", hint=f"write [PROJECT/]SERVICE{slot}")
     if not project:
         try:
-            project = project_of(given, context)
+            project = resolve_project(given, context)
         except NoProject as error:
             raise NoProject(
                 f"it is not clear which project the service {service!r} belongs to: there is no "
                 "Compose file here",
                 hint=f"write PROJECT/{rest}, or add -p PROJECT",
             ) from error
-    return Named(project, service, int(number))
+    return ServiceTarget(project, service, int(number))
 
 
-def services_of(
+def parse_services(
     texts: Sequence[str], given: argparse.Namespace, context: Context
 ) -> tuple[str, list[str]]:
     """Return the project that `[PROJECT/]SERVICE`s are of, and their names.
@@ -109,8 +109,8 @@ def services_of(
         UsageError: One is malformed, they are of several projects, or no project can be determined.
     """
     if not texts:
-        return project_of(given, context), []
-    targets = [named(text, given, context, has_slot=False) for text in texts]
+        return resolve_project(given, context), []
+    targets = [parse_target(text, given, context, has_slot=False) for text in texts]
     projects = {target.project for target in targets}
     if len(projects) > 1:
         raise UsageError(
@@ -120,7 +120,7 @@ def services_of(
     return projects.pop(), [target.service for target in targets]
 
 
-def project_of(given: argparse.Namespace, context: Context) -> str:
+def resolve_project(given: argparse.Namespace, context: Context) -> str:
     """Return the project's name from the flags, the environment or the Compose file.
 
     Raises:
@@ -131,17 +131,17 @@ def project_of(given: argparse.Namespace, context: Context) -> str:
     return name or _project_name_from_file(given, environment)
 
 
-def project_if_said(given: argparse.Namespace, context: Context) -> str:
+def explicit_project(given: argparse.Namespace, context: Context) -> str:
     """Return the project that the flags select; empty if no such flag is given.
 
     Raises:
         UsageError: The flags are given but identify no project.
     """
     has_flags = given.project_name or given.files or given.env_files or given.project_directory
-    return project_of(given, context) if has_flags else ""
+    return resolve_project(given, context) if has_flags else ""
 
 
-def services_here(context: Context) -> list[str]:
+def local_services(context: Context) -> list[str]:
     """Return the services of the Compose file here or above.
 
     Raises:

@@ -55,11 +55,11 @@ def _show(_given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _replace(given: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.access.contexts import Contexts, config_folder
+    from dray.cli.access.contexts import Contexts, config_directory
     from dray.cli.access.renewal import renew
     from dray.cli.connection import ask
     from dray.cli.exit_status import UsageError
-    from dray.cli.views.text import counted
+    from dray.cli.views.text import pluralize
 
     if given.force and not given.finish:
         raise UsageError("--force goes with --finish")
@@ -80,7 +80,7 @@ def _replace(given: argparse.Namespace, context: Context) -> ExitCode:
         )
         return ExitCode.CONVERGED
     if (saved := context.settings.context) is not None:  # renew first, or this user is locked out
-        contexts = Contexts(config_folder(dict(context.settings.environment)))
+        contexts = Contexts(config_directory(dict(context.settings.environment)))
         ask(context, lambda client: renew(client, saved, contexts))
     reply = ask(context, lambda client: client.retire_authorities(force=given.force))
     print(f"authority {reply.authorities[0].authority_id}: the only trusted one", file=context.out)
@@ -90,7 +90,7 @@ def _replace(given: argparse.Namespace, context: Context) -> ExitCode:
         context.warn(f"these people may have to log in again: {', '.join(reply.users)}")
     if reply.tokens:
         context.warn(
-            f"{counted(len(reply.tokens), 'older token')} no longer valid: create new ones"
+            f"{pluralize(len(reply.tokens), 'older token')} no longer valid: create new ones"
         )
     if reply.managers:
         context.warn("etcd's servers restart one after the other, to drop the older one")

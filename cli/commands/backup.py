@@ -39,9 +39,14 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from pathlib import Path
 
     from dray.cli.machine.layout import Layout
-    from dray.cli.machine.store.backup import backup, backup_name, keep_backups, remove_broken
+    from dray.cli.machine.store.backup import (
+        backup,
+        backup_name,
+        prune_backups,
+        remove_partial_backups,
+    )
+    from dray.cli.machine.store.encryption import Secret
     from dray.cli.machine.store.key_file import read_key_file
-    from dray.cli.machine.store.sealed import Secret
     from dray.cli.views.text import bytes_text
     from dray.clock import SystemClock
 
@@ -56,11 +61,11 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     else:
         secret = passphrase(given.passphrase_file, is_new=True)
     if given.keep is not None:
-        remove_broken(path, now_s)
+        remove_partial_backups(path, now_s)
     file = path / backup_name(now_s) if is_directory else path
     backup(file, secret, Layout(), now_s)
     print(f"{file}: {bytes_text(file.stat().st_size)}", file=context.out)
     if given.keep is not None:
-        for removed in keep_backups(path, given.keep, file):
+        for removed in prune_backups(path, given.keep, file):
             print(f"{removed}: removed", file=context.out)
     return ExitCode.CONVERGED

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Mapping
 from typing import Final
 
-from dray.cli.command_line.completable import KINDS, kind_of, names
+from dray.cli.command_line.completion_candidates import KINDS, completion_kind, names
 from dray.cli.context import Context
 from dray.cli.daemons import DAEMON_ACTIONS
 from dray.cli.exit_status import ExitCode
@@ -96,7 +96,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Print the script, or names."""
     if given.shell == "names" or given.shell in KINDS:
-        kind = kind_of(given.words) if given.shell == "names" else given.shell
+        kind = completion_kind(given.words) if given.shell == "names" else given.shell
         context.out.writelines(f"{name}\n" for name in names(context, kind))
         return ExitCode.CONVERGED
     from dray.cli.app import VERBS, actions_of, help_of

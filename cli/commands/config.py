@@ -14,7 +14,7 @@ from dray.cli.settings import OutputFormat
 
 if TYPE_CHECKING:
     from dray.compose import LoadRequest, Problem
-    from dray.compose.canonical.config import Canonical, Reading
+    from dray.compose.canonical.config import Canonical, ReadResult
 
 __all__ = ["add_arguments", "run"]
 
@@ -84,7 +84,7 @@ def _refuse(problems: Iterable[Problem], context: Context) -> ExitCode:
 
 
 def _check(
-    reading: Reading,
+    reading: ReadResult,
     canonical: Canonical,
     request: LoadRequest,
     context: Context,
@@ -144,8 +144,8 @@ def _show(config: Mapping[str, Any], given: argparse.Namespace, context: Context
         _print_lines(context, _digests(config, given.hash))
     else:
         from dray.cli.screen.render import show_plain
-        from dray.compose.canonical.printed import yaml_text
         from dray.compose.canonical.shape import json_view
+        from dray.compose.canonical.yaml_output import yaml_text
 
         if context.settings.output_format is OutputFormat.JSON:
             show_plain(json_view(config), OutputFormat.JSON, context.out)

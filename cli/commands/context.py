@@ -9,7 +9,7 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from dray.cli.access.contexts import Contexts, config_folder
+from dray.cli.access.contexts import Contexts, config_directory
 from dray.cli.command_line.arguments import add_format
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
@@ -38,7 +38,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    contexts = Contexts(config_folder(dict(context.settings.environment)))
+    contexts = Contexts(config_directory(dict(context.settings.environment)))
     return _ACTIONS[given.action](given, context, contexts)
 
 
@@ -94,7 +94,7 @@ def _renew(given: argparse.Namespace, context: Context, contexts: Contexts) -> E
 
     from dray.cli.access.renewal import renew
     from dray.cli.connection import ask
-    from dray.cli.views.text import instant
+    from dray.cli.views.text import format_timestamp
 
     saved = _select_context(given, context, contexts)
     if context.settings.context == saved:  # `--host` may name where the cluster is now
@@ -112,7 +112,10 @@ def _renew(given: argparse.Namespace, context: Context, contexts: Contexts) -> E
         dataclasses.replace(context, settings=settings),
         lambda client: renew(client, saved, contexts),
     )
-    print(f"context {saved.name}: renewed until {instant(changed.ends_unix_s)}", file=context.out)
+    print(
+        f"context {saved.name}: renewed until {format_timestamp(changed.ends_unix_s)}",
+        file=context.out,
+    )
     return ExitCode.CONVERGED
 
 

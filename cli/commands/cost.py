@@ -39,7 +39,7 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _fetch_costs(client: Client) -> CostView:
-    from dray.cli.views.cost import cost_of, price_of
+    from dray.cli.views.cost import compute_costs, price_of
     from dray.errors import FailedPrecondition
     from dray.model import GLOBAL_KINDS, ServiceKey
     from dray.views import RebalanceGoal
@@ -61,4 +61,4 @@ async def _fetch_costs(client: Client) -> CostView:
     freed = (await client.plan_rebalance(RebalanceGoal.COMPACT, 10_000)).freed_nodes
     empty = [node.record.name for node in nodes if node.record.name not in busy]
     reservations = {key: spec.task.reservations for key, spec in specs.items()}
-    return cost_of(nodes, tasks, reservations, {*freed, *empty})
+    return compute_costs(nodes, tasks, reservations, {*freed, *empty})

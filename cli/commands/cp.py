@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import CopyOptions
 
-__all__ = ["add_arguments", "copied", "run", "sides"]
+__all__ = ["add_arguments", "copy_and_report", "parse_copy_sides", "run"]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -27,14 +27,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Copy the files and print their size."""
-    source, target = sides(given, "dray cp ./file web:/srv/, or dray cp web:/srv/file .")
+    source, target = parse_copy_sides(given, "dray cp ./file web:/srv/, or dray cp web:/srv/file .")
 
     import asyncio
 
     return asyncio.run(_copy(given, context, source, target))
 
 
-def sides(
+def parse_copy_sides(
     given: argparse.Namespace, example: str
 ) -> tuple[tuple[str, str] | None, tuple[str, str] | None]:
     """Return the name and path of source and target; None for the local side.
@@ -68,20 +68,20 @@ async def _copy(
     source: tuple[str, str] | None,
     target: tuple[str, str] | None,
 ) -> ExitCode:
-    from dray.cli.command_line.targets import named
+    from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import connected
     from dray.views import CopyOptions, TaskTarget
 
     name, path = source or target or ("", "")
-    service = named(name, given, context)
+    service = parse_target(name, given, context)
     task = TaskTarget(project=service.project, service=service.service, slot=service.slot)
     options = CopyOptions(task, path, given.archive, follow_links=given.follow_link)
     async with connected(context) as client:
-        await copied(client, context, given, options, is_out=source is not None)
+        await copy_and_report(client, context, given, options, is_out=source is not None)
     return ExitCode.CONVERGED
 
 
-async def copied(
+async def copy_and_report(
     client: Client,
     context: Context,
     given: argparse.Namespace,

@@ -27,11 +27,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Show the differences, and which of them replace tasks."""
-    from dray.cli.command_line.targets import named
+    from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import ask
     from dray.cli.views.changes import DiffView
 
-    name = named(given.service, given, context, has_slot=False)
+    name = parse_target(given.service, given, context, has_slot=False)
     reply = ask(
         context,
         lambda client: client.diff_revisions(

@@ -6,7 +6,7 @@ import argparse
 import contextlib
 
 from dray.cli.command_line.arguments import add_format
-from dray.cli.command_line.targets import NoProject, add_project, project_if_said, project_of
+from dray.cli.command_line.targets import NoProject, add_project, explicit_project, resolve_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -33,10 +33,10 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.details import DnsView
     from dray.views import DnsQuery
 
-    project = project_if_said(given, context)
+    project = explicit_project(given, context)
     if not project and (given.service or "." not in given.name):  # a name relative to a project
         with contextlib.suppress(NoProject):
-            project = project_of(given, context)
+            project = resolve_project(given, context)
     query = DnsQuery(given.name, given.type.upper(), project, given.service)
     reply = ask(context, lambda client: client.explain_dns(query, given.node))
     view = DnsView(reply)

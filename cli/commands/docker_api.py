@@ -53,7 +53,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Serve until a signal comes."""
     import asyncio
 
-    from dray.cli.docker_api.listening import listening
+    from dray.cli.docker_api.listening import listen_on_unix_socket
     from dray.cli.exit_status import UsageError
 
     if given.listeners:
@@ -70,7 +70,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         raise UsageError(f"{engine} is the engine's own socket: serve another one")
     if context.settings.problem is not None:
         raise context.settings.problem
-    with listening(given.socket.absolute()) as listener:
+    with listen_on_unix_socket(given.socket.absolute()) as listener:
         return asyncio.run(_serve(str(engine), listener, context, is_read_only=given.read_only))
 
 
@@ -112,16 +112,16 @@ async def _serve_node_sockets(
     import asyncio
 
     from dray.cli.docker_api.engine import Engine
-    from dray.cli.docker_api.listening import inherited
-    from dray.cli.docker_api.machine import Machine, MachineApi
+    from dray.cli.docker_api.listening import inherit_sockets
+    from dray.cli.docker_api.machine import Machine, NodeDockerApi
     from dray.clock import SystemClock
 
     _cancel_on_signals()
-    listeners = inherited(numbers)
+    listeners = inherit_sockets(numbers)
     try:
         node_settings = await asyncio.to_thread(settings.result)
         machine = await asyncio.to_thread(Machine, context, node_settings)
-        await MachineApi(machine.access, Engine(str(machine.engine)), SystemClock()).serve(
+        await NodeDockerApi(machine.access, Engine(str(machine.engine)), SystemClock()).serve(
             listeners
         )
     except asyncio.CancelledError:

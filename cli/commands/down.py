@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_waiting
+from dray.cli.command_line.arguments import add_wait_flags
 from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "remove_services", "run"]
 
-PARTIAL_SINCE: Final = 4  # first `wire_minor` that supports partial applies
+PARTIAL_APPLY_WIRE_MINOR: Final = 4  # first `wire_minor` that supports partial applies
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -40,16 +40,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="no effect: down always removes services that the file does not have",
     )
-    add_waiting(parser)
+    add_wait_flags(parser)
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Remove the project, and wait until its last task has ended."""
     import asyncio
 
-    from dray.cli.command_line.targets import services_of
+    from dray.cli.command_line.targets import parse_services
 
-    project, services = services_of(given.services, given, context)
+    project, services = parse_services(given.services, given, context)
     return asyncio.run(_remove(given, context, project, services))
 
 
@@ -58,11 +58,11 @@ async def _remove(
 ) -> ExitCode:
     import asyncio
 
-    from dray.cli.connection import connected, tell_warnings
+    from dray.cli.connection import connected, print_warnings
     from dray.cli.screen.status_line import StatusLine
     from dray.cli.storage.removals import compare_volumes, list_volumes
-    from dray.cli.views.text import counted
-    from dray.cli.wait.removed import until_gone
+    from dray.cli.views.text import pluralize
+    from dray.cli.wait.removed import wait_until_project_gone
     from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
 
     async with connected(context) as client:
@@ -71,14 +71,14 @@ async def _remove(
         before = await list_volumes(client) if given.volumes and not given.detach else None
         tasks = [] if given.detach else await list_tasks_to_stop(client, project)
         reply = await client.remove_project(project, remove_volumes=given.volumes)
-        tell_warnings(context, reply.header)
+        print_warnings(context, reply.header)
         if given.detach:
-            print(f"project {project}: stopping {counted(reply.tasks, 'task')}", file=context.out)
+            print(f"project {project}: stopping {pluralize(reply.tasks, 'task')}", file=context.out)
             return ExitCode.CONVERGED
         try:
             async with asyncio.timeout(given.timeout):
                 with StatusLine(context.err) as line:
-                    await until_gone(client, project, line.show)
+                    await wait_until_project_gone(client, project, line.show)
         except TimeoutError:
             context.warn(f"project {project} is still being removed after {given.timeout:g} s")
             return ExitCode.TIMED_OUT
@@ -86,10 +86,10 @@ async def _remove(
         if before is not None:
             after = await list_volumes(client)
             count, notes = compare_volumes(project, reply.volumes, before, after)
-            volumes = f", {counted(count, 'volume')}" if count else ""
+            volumes = f", {pluralize(count, 'volume')}" if count else ""
             for note in notes:
                 context.warn(note)
-        summary = f"{counted(reply.tasks, 'task')}{volumes}"
+        summary = f"{pluralize(reply.tasks, 'task')}{volumes}"
         print(f"project {project}: removed, {summary}", file=context.out)
         return await confirm_stopped(client, context, tasks)
 
@@ -107,7 +107,7 @@ async def remove_services(
     from dray.model import ProjectSpec
 
     write = write or Write()
-    if (await client.get_cluster_info()).wire_minor < PARTIAL_SINCE:
+    if (await client.get_cluster_info()).wire_minor < PARTIAL_APPLY_WIRE_MINOR:
         raise Unimplemented(
             "the cluster's schedulers are older than this command", hint="upgrade them first"
         )
@@ -130,7 +130,7 @@ async def _remove_services(
 
     from dray.cli.exit_status import UsageError
     from dray.cli.screen.status_line import StatusLine
-    from dray.cli.wait.removed import until_ended
+    from dray.cli.wait.removed import wait_until_tasks_gone
     from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
 
     if given.volumes:
@@ -150,7 +150,7 @@ async def _remove_services(
     try:
         async with asyncio.timeout(given.timeout):
             with StatusLine(context.err) as line:
-                await until_ended(client, project, services, line.show)
+                await wait_until_tasks_gone(client, project, services, line.show)
     except TimeoutError:
         context.warn(f"{names}: still being removed after {given.timeout:g} s")
         return ExitCode.TIMED_OUT

@@ -7,8 +7,8 @@ import json
 import time
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_format, past_unix_s
-from dray.cli.command_line.targets import add_project, named, project_if_said
+from dray.cli.command_line.arguments import add_format, parse_past_time
+from dray.cli.command_line.targets import add_project, explicit_project, parse_target
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -36,7 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-n", "--node", default="", help="only events of this node")
     parser.add_argument(
         "--since",
-        type=past_unix_s,
+        type=parse_past_time,
         metavar="TIME",
         help="since this time: 10m (ago), 2026-01-31T15:04, or a Unix time (default: any)",
     )
@@ -67,10 +67,10 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     given.files = [path for path in named_files if path is not None]
     is_followed = None in named_files  # -f without a file
     if given.service:
-        name = named(given.service, given, context, has_slot=False)
+        name = parse_target(given.service, given, context, has_slot=False)
         project, given.service = name.project, name.service
     else:
-        project = project_if_said(given, context)
+        project = explicit_project(given, context)
     reply = ask(
         context,
         lambda client: client.list_events(
@@ -94,7 +94,7 @@ async def follow(given: argparse.Namespace, context: Context, project: str, last
     from dray.cli.connection import connected
     from dray.cli.settings import OutputFormat
     from dray.cli.views.lists import EventsView
-    from dray.cli.views.text import word
+    from dray.cli.views.text import enum_name
     from dray.views import WatchKind
 
     is_plain = context.settings.output_format not in (None, OutputFormat.TABLE)
@@ -114,7 +114,9 @@ async def follow(given: argparse.Namespace, context: Context, project: str, last
                 else:
                     by = f" (by {event.by})" if event.by else ""
                     at = time.strftime("%H:%M:%S", time.localtime(event.unix_s))
-                    line = f"{at}  {word(event.level):<7}  {event.subject}  {event.message}{by}"
+                    line = (
+                        f"{at}  {enum_name(event.level):<7}  {event.subject}  {event.message}{by}"
+                    )
                     print(line, file=context.out)
             context.out.flush()
             is_caught_up |= reply.is_complete  # skip the initial backlog

@@ -64,12 +64,12 @@ def run(given: argparse.Namespace, context: Context) -> int:
 
 
 def _start(given: argparse.Namespace, context: Context, has_tty: bool) -> ExecStart:
-    from dray.cli.command_line.targets import named
+    from dray.cli.command_line.targets import parse_target
     from dray.cli.screen.terminal import terminal_size
     from dray.views import ExecStart, TaskTarget
 
     slot = f".{given.index}" if given.index else ""
-    name = named(f"{given.target}{slot}", given, context)
+    name = parse_target(f"{given.target}{slot}", given, context)
     return ExecStart(
         TaskTarget(project=name.project, service=name.service, slot=name.slot),
         tuple(given.command),
@@ -85,7 +85,7 @@ def _start(given: argparse.Namespace, context: Context, has_tty: bool) -> ExecSt
 
 async def _run(start: ExecStart, context: Context) -> int:
     from dray.cli.connection import connected
-    from dray.cli.screen.terminal import attached
+    from dray.cli.screen.terminal import run_attached
 
     async with connected(context) as client:
-        return await attached(client, start)
+        return await run_attached(client, start)

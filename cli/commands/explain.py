@@ -30,7 +30,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Explain what is pending, node by node, and what is restarting, by its last attempts."""
-    from dray.cli.command_line.targets import named
+    from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import ask
     from dray.cli.exit_status import UsageError
     from dray.cli.settings import OutputFormat
@@ -38,7 +38,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     if not 0 <= given.lines <= LOG_LINES_MAX:
         raise UsageError(f"--lines takes 0 to {LOG_LINES_MAX}, not {given.lines}")
-    name = named(given.service, given, context, has_slot=False)
+    name = parse_target(given.service, given, context, has_slot=False)
     reply = ask(
         context, lambda client: client.explain_service(name.project, name.service, given.lines)
     )

@@ -23,12 +23,12 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Show the revisions, newest first, with what runs and what has failed."""
     import asyncio
 
-    from dray.cli.command_line.targets import named
+    from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import ask
     from dray.cli.views.lists import HistoryView
     from dray.clock import SystemClock
 
-    name = named(given.service, given, context, has_slot=False)
+    name = parse_target(given.service, given, context, has_slot=False)
     listed, running, current = ask(
         context,
         lambda client: asyncio.gather(

@@ -20,11 +20,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Query the nodes, and list each image once."""
     from dray.cli.connection import ask
-    from dray.cli.storage.asking import ask_nodes
+    from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import ImagesView
     from dray.clock import SystemClock
 
-    inventory = ask(context, lambda client: ask_nodes(client, given.nodes))
+    inventory = ask(context, lambda client: fetch_inventory(client, given.nodes))
     context.show(ImagesView(inventory.nodes, SystemClock().unix_s()))
     for line in inventory.missing:
         context.warn(f"warning: {line}")

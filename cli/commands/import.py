@@ -131,7 +131,7 @@ async def _run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _report_steps(context: Context, moving: AsyncIterator[MovedStep]) -> None:
     """Report migrated stacks: at once as text, or at the end in structured formats."""
-    from dray.cli.views.swarm import SwarmMovedView
+    from dray.cli.views.swarm import SwarmMigratedView
 
     is_plain = context.settings.output_format not in (None, OutputFormat.TABLE)
     moved = []
@@ -143,7 +143,7 @@ async def _report_steps(context: Context, moving: AsyncIterator[MovedStep]) -> N
                 print(f"{', '.join(step.projects)}: moved{paused}", file=context.out, flush=True)
     finally:
         if is_plain:
-            context.show(SwarmMovedView(tuple(moved)))
+            context.show(SwarmMigratedView(tuple(moved)))
 
 
 async def _fetch_nodes(context: Context, *, is_needed: bool) -> Sequence[Node]:

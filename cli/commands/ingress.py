@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import add_format, add_waiting
+from dray.cli.command_line.arguments import add_format, add_wait_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -53,10 +53,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     enable.add_argument(
         "--access-log", action="store_true", help="log every request: `dray logs -p dray-ingress`"
     )
-    add_waiting(enable)
+    add_wait_flags(enable)
     add_format(actions.add_parser("status", help="list host names and their certificates"))
     actions.add_parser("authority", help="print the CA certificate of internal host names, as PEM")
-    add_waiting(
+    add_wait_flags(
         actions.add_parser("disable", help="stop the proxies; routes and certificates stay")
     )
 
@@ -99,7 +99,7 @@ def _parse_acme_settings(given: argparse.Namespace) -> Acme:
 
 
 async def _apply(given: argparse.Namespace, context: Context, acme: Acme) -> ExitCode:
-    from dray.cli.connection import connected, tell_warnings
+    from dray.cli.connection import connected, print_warnings
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
     from dray.ingress import IMAGE, proxy_project
@@ -114,7 +114,7 @@ async def _apply(given: argparse.Namespace, context: Context, acme: Acme) -> Exi
             has_access_log=given.access_log,
         )
         reply = await client.apply_project(project)
-        tell_warnings(context, reply.header)
+        print_warnings(context, reply.header)
         view = ChangesView(project.name, reply.revision, reply.services)
         return await finish(client, context, given, project.name, view)
 

@@ -10,7 +10,7 @@ import argparse
 from typing import TYPE_CHECKING, Any
 
 from dray.cli.command_line.arguments import add_format
-from dray.cli.commands.join import add_place, prepared
+from dray.cli.commands.join import add_host_options, prepare_setup
 from dray.cli.context import Context
 from dray.cli.daemons import load_part
 from dray.cli.exit_status import ExitCode, UsageError
@@ -18,7 +18,7 @@ from dray.errors import AlreadyExists
 
 if TYPE_CHECKING:
     from dray.cli.access.contexts import Contexts
-    from dray.cli.machine.setup import Made, Place
+    from dray.cli.machine.setup import CreatedCluster, HostOptions
 
 __all__ = ["add_arguments", "run", "save_admin"]
 
@@ -35,7 +35,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="URL[,URL…]",
         help="client URLs of all members of an external etcd; dray then starts no daemons",
     )
-    add_place(parser)
+    add_host_options(parser)
     parser.add_argument(
         "--range",
         dest="range_cidr",
@@ -89,19 +89,19 @@ def _bootstrap_host(given: argparse.Namespace, context: Context) -> ExitCode:
     """Bootstrap a cluster on this host, and print how others join."""
     import asyncio
 
-    from dray.cli.access.contexts import Contexts, config_folder
+    from dray.cli.access.contexts import Contexts, config_directory
 
     used = {f"--{name.replace('_', '-')}" for name in _EXTERNAL_ETCD_FLAGS if getattr(given, name)}
     if context.settings.insecure:
         used.add("--insecure")
     if used:
         raise UsageError(f"{', '.join(sorted(used))}: only with --etcd")
-    contexts = Contexts(config_folder(dict(context.settings.environment)))
+    contexts = Contexts(config_directory(dict(context.settings.environment)))
     contexts.check_writable()
     ranges = (given.range_cidr, given.vip_range_cidr, given.node_prefix_length)
 
-    async def make() -> tuple[Place, Made, str, str]:
-        setup, place = prepared(given, context)
+    async def make() -> tuple[HostOptions, CreatedCluster, str, str]:
+        setup, place = prepare_setup(given, context)
         made = await setup.init(place, ranges)
         await asyncio.to_thread(save_admin, contexts, made, place.name)
         return place, made, *await setup.tokens(made)
@@ -118,7 +118,7 @@ def _bootstrap_host(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def save_admin(contexts: Contexts, made: Made, name: str) -> None:
+def save_admin(contexts: Contexts, made: CreatedCluster, name: str) -> None:
     """Save a context for the cluster's first admin on this host."""
     from dray.addresses import HostPort
     from dray.cli.access.saving import save_access
@@ -139,7 +139,7 @@ def save_admin(contexts: Contexts, made: Made, name: str) -> None:
 
 def _init_external_etcd(given: argparse.Namespace, context: Context) -> ExitCode:
     """Create a cluster in an external etcd."""
-    from dray.cli.views.installation import ClusterMadeView
+    from dray.cli.views.installation import CreatedClusterView
 
     settings = context.settings
     try:
@@ -156,7 +156,7 @@ def _init_external_etcd(given: argparse.Namespace, context: Context) -> ExitCode
             raise
         context.warn(error.message)
         return ExitCode.CONVERGED
-    view = ClusterMadeView(
+    view = CreatedClusterView(
         made.cluster_id,
         made.generation,
         made.range_cidr,

@@ -26,16 +26,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Show the jobs of one project or of all."""
-    from dray.cli.command_line.targets import project_if_said, services_of
+    from dray.cli.command_line.targets import explicit_project, parse_services
     from dray.cli.connection import ask
     from dray.cli.views.jobs import JobsView
     from dray.clock import SystemClock
 
     services: list[str] = []
     if given.services:
-        project, services = services_of(given.services, given, context)
+        project, services = parse_services(given.services, given, context)
     else:
-        project = project_if_said(given, context)
+        project = explicit_project(given, context)
     reply = ask(context, lambda client: client.list_jobs(project, services))
     context.show(JobsView(reply.jobs, SystemClock().unix_s(), has_all=bool(services)))
     return ExitCode.CONVERGED

@@ -15,10 +15,10 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
-    from dray.cli.machine.former import Former
-    from dray.cli.machine.setup import Place, Setup
+    from dray.cli.machine.legacy_membership import LegacyNode
+    from dray.cli.machine.setup import HostOptions, Setup
 
-__all__ = ["add_arguments", "add_place", "prepared", "run"]
+__all__ = ["add_arguments", "add_host_options", "prepare_setup", "run"]
 
 DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 
@@ -43,10 +43,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="DURATION",
         help="how long to keep trying until the manager accepts the token (default: not at all)",
     )
-    add_place(parser)
+    add_host_options(parser)
 
 
-def add_place(parser: argparse.ArgumentParser) -> None:
+def add_host_options(parser: argparse.ArgumentParser) -> None:
     """Add the host options that `dray init` and `dray join` share."""
     parser.add_argument(
         "--advertise",
@@ -73,11 +73,11 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     from dray.addresses import parse_host_port
-    from dray.cli.access.joining import read_token, until_met
-    from dray.cli.machine.copies import refuse_copy
-    from dray.cli.machine.former import former_node
+    from dray.cli.access.joining import read_token, wait_for_scheduler
+    from dray.cli.machine.clone_guard import refuse_if_clone
     from dray.cli.machine.layout import Layout
-    from dray.cli.machine.setup import Joined
+    from dray.cli.machine.legacy_membership import read_legacy_node
+    from dray.cli.machine.setup import JoinedNode
     from dray.errors import InvalidRequest
     from dray.ports import API_PORT
 
@@ -87,12 +87,12 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         raise UsageError(error.message, hint=error.hint) from error
     token = read_token(given.token, dict(context.settings.environment))
 
-    async def join() -> Joined:
-        await refuse_copy(Layout())
+    async def join() -> JoinedNode:
+        await refuse_if_clone(Layout())
         if given.wait:
-            await until_met(address, token, given.wait)
-        former = former_node(Layout())
-        setup, place = prepared(given, context, former)
+            await wait_for_scheduler(address, token, given.wait)
+        former = read_legacy_node(Layout())
+        setup, place = prepare_setup(given, context, former)
         return await setup.join(address, token, place, is_manager=given.manager, former=former)
 
     joined = asyncio.run(join())
@@ -106,9 +106,9 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def prepared(
-    given: argparse.Namespace, context: Context, former: Former | None = None
-) -> tuple[Setup, Place]:
+def prepare_setup(
+    given: argparse.Namespace, context: Context, former: LegacyNode | None = None
+) -> tuple[Setup, HostOptions]:
     """Return the host's setup, and the host options from the command line.
 
     Options that are not given keep their values, if the host is or was in a cluster.
@@ -117,18 +117,18 @@ def prepared(
 
     from dray.cli.dev.cluster import node_name
     from dray.cli.machine.layout import Layout
-    from dray.cli.machine.member import member_of
-    from dray.cli.machine.setup import Place, Setup
-    from dray.cli.machine.supervision.services import services_of_this_machine
+    from dray.cli.machine.member import read_membership
+    from dray.cli.machine.setup import HostOptions, Setup
+    from dray.cli.machine.supervision.services import detect_services
 
     layout = Layout()
-    setup = Setup(layout, services_of_this_machine(layout), context.warn)
+    setup = Setup(layout, detect_services(layout), context.warn)
     if former is not None:
         if given.name not in ("", former.name):
             context.warn(f"warning: this machine's name in the cluster stays {former.name}")
         address = given.advertise or former.address
-        return setup, Place(former.name, address, given.docker_host or former.docker_host)
-    member = member_of(layout)
+        return setup, HostOptions(former.name, address, given.docker_host or former.docker_host)
+    member = read_membership(layout)
     name = given.name or member.name or node_name(platform.node())
     docker_host = given.docker_host or member.docker_host or DOCKER_HOST
-    return setup, Place(name, given.advertise or member.address, docker_host)
+    return setup, HostOptions(name, given.advertise or member.address, docker_host)

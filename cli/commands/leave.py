@@ -11,7 +11,7 @@ from dray.cli.exit_status import ExitCode
 
 if TYPE_CHECKING:
     from dray.cli.machine.layout import Layout
-    from dray.cli.machine.leaving import CleanedUp, Parts, Registry
+    from dray.cli.machine.leaving import CleanupResult, LeaveActions, NodeRegistration
 
 __all__ = ["add_arguments", "run"]
 
@@ -50,9 +50,9 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     import sys
 
     from dray.cli.daemons import load_part
-    from dray.cli.machine.copies import find_original
+    from dray.cli.machine.clone_guard import find_original
     from dray.cli.machine.layout import Layout
-    from dray.cli.machine.removal import own_files
+    from dray.cli.machine.removal import existing_dray_paths
     from dray.cli.machine.settings_files import unit_variables
     from dray.errors import FailedPrecondition
 
@@ -61,7 +61,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     layout = Layout()
     cleanup: Any = load_part("dray.node.cleanup", "node")
     former = cleanup.find(unit_variables(layout.settings / "node.env"), layout.node_settings)
-    if not former.node_id and not own_files(layout):
+    if not former.node_id and not existing_dray_paths(layout):
         print("this machine is not in a cluster", file=context.out)
         return ExitCode.CONVERGED
     original = asyncio.run(find_original(layout))
@@ -110,8 +110,8 @@ class _LeavingNode:
         *,
         is_copy: bool = False,
     ) -> None:
-        from dray.cli.machine.removal import kept_folder
-        from dray.cli.machine.store.departure import own_server
+        from dray.cli.machine.removal import unused_keep_directory
+        from dray.cli.machine.store.departure import local_etcd_member
 
         self._context = context
         self._layout = layout
@@ -120,8 +120,8 @@ class _LeavingNode:
         self._given = given
         self._is_copy = is_copy  # then the node and the etcd member are the original's
         managers = [scheduler.host for scheduler in former.schedulers]
-        self._store = None if is_copy else own_server(layout, managers)
-        self._kept = kept_folder(layout) if given.keep_data else None
+        self._store = None if is_copy else local_etcd_member(layout, managers)
+        self._kept = unused_keep_directory(layout) if given.keep_data else None
 
     async def look(self) -> bool:
         """Return whether the cluster lets this node drain itself.
@@ -130,56 +130,56 @@ class _LeavingNode:
             FailedPrecondition: Tasks or the cluster cannot do without this node.
         """
         from dray.cli.machine.leaving import check
-        from dray.cli.machine.registry import access
+        from dray.cli.machine.registry import open_cluster_node
 
-        async with access(self._context, self._former) as registry:
+        async with open_cluster_node(self._context, self._former) as registry:
             if not self._given.force:
                 await check(self._parts(registry))
             return registry is not None
 
-    async def leave(self) -> CleanedUp:
+    async def leave(self) -> CleanupResult:
         """Remove the node from the cluster."""
-        from dray.cli.machine.leaving import Wishes, leave
-        from dray.cli.machine.registry import access
+        from dray.cli.machine.leaving import LeaveOptions, leave
+        from dray.cli.machine.registry import open_cluster_node
 
-        options = Wishes(self._given.force, self._given.timeout)
+        options = LeaveOptions(self._given.force, self._given.timeout)
         if self._is_copy:
             return await leave(self._parts(None), options)
-        async with access(self._context, self._former) as registry:
+        async with open_cluster_node(self._context, self._former) as registry:
             return await leave(self._parts(registry), options)
 
-    def _parts(self, registry: Registry | None) -> Parts:
+    def _parts(self, registry: NodeRegistration | None) -> LeaveActions:
         from functools import partial
 
-        from dray.cli.machine.leaving import Parts
+        from dray.cli.machine.leaving import LeaveActions
         from dray.cli.machine.live_restore import undo_live_restore
         from dray.cli.machine.removal import remove_files
-        from dray.cli.machine.supervision.services import services_of_this_machine
+        from dray.cli.machine.supervision.services import detect_services
 
         layout, former = self._layout, self._former
-        return Parts(
+        return LeaveActions(
             registry=registry,
             store=self._store,
-            stop=services_of_this_machine(layout).stop,
+            stop=detect_services(layout).stop,
             clean_up=partial(self._cleanup.clean_up, former, remove_volumes=self._given.volumes),
-            put_back=partial(undo_live_restore, layout),
+            restore_engine_settings=partial(undo_live_restore, layout),
             remove_files=partial(remove_files, layout, former.data, self._kept),
             say=self._context.warn,
         )
 
 
-def _report(context: Context, former: Any, result: CleanedUp) -> None:
+def _report(context: Context, former: Any, result: CleanupResult) -> None:
     """Print what was removed and what remains."""
-    from dray.cli.views.text import counted
+    from dray.cli.views.text import pluralize
 
-    removed = [counted(result.containers, "container")]
+    removed = [pluralize(result.containers, "container")]
     if result.volumes_removed:
-        removed.append(counted(result.volumes_removed, "volume"))
+        removed.append(pluralize(result.volumes_removed, "volume"))
     print(f"this machine has left its cluster: {' and '.join(removed)} removed", file=context.out)
     if result.volumes:
         label = f"label=dray.cluster-id={former.cluster_id}"
         print(
-            f"{counted(len(result.volumes), 'volume')} with data left here; to remove them: "
+            f"{pluralize(len(result.volumes), 'volume')} with data left here; to remove them: "
             f"docker volume rm $(docker volume ls -q --filter {label})",
             file=context.out,
         )

@@ -13,7 +13,7 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
-    from dray.cli.access.joining import Admitted
+    from dray.cli.access.joining import JoinResult
     from dray.views import User
 
 __all__ = ["add_arguments", "run"]
@@ -35,9 +35,9 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     from dray.addresses import parse_host_port
-    from dray.cli.access.contexts import Contexts, check_name, config_folder
-    from dray.cli.access.joining import enter, read_token
-    from dray.cli.access.saving import save_access, user_of
+    from dray.cli.access.contexts import Contexts, check_name, config_directory
+    from dray.cli.access.joining import join_with_token, read_token
+    from dray.cli.access.saving import fetch_user, save_access
     from dray.errors import InvalidRequest
     from dray.ports import API_PORT
 
@@ -48,13 +48,13 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     if given.name is not None:
         check_name(given.name)
     environment = dict(context.settings.environment)
-    contexts = Contexts(config_folder(environment))
+    contexts = Contexts(config_directory(environment))
     contexts.check_writable()  # before the token is used up
     token = read_token(given.token, environment)
 
-    async def log_in() -> tuple[Admitted, User | None]:
-        admitted = await enter(address, token)
-        return admitted, await user_of([address], admitted.tls, admitted.reply.name)
+    async def log_in() -> tuple[JoinResult, User | None]:
+        admitted = await join_with_token(address, token)
+        return admitted, await fetch_user([address], admitted.tls, admitted.reply.name)
 
     admitted, user = asyncio.run(log_in())
     reply = admitted.reply
@@ -76,9 +76,9 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _permissions_suffix(user: User | None) -> str:
-    from dray.cli.views.access import rights
+    from dray.cli.views.access import describe_permissions
 
-    return f"; you may {rights(user)}" if user else ""
+    return f"; you may {describe_permissions(user)}" if user else ""
 
 
 def _suggest_next_command(user: User | None) -> str:

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import past_unix_s
+from dray.cli.command_line.arguments import parse_past_time
 from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
@@ -44,12 +44,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--since",
-        type=past_unix_s,
+        type=parse_past_time,
         metavar="TIME",
         help="since this time: 10m (ago), 2026-01-31T15:04, or a Unix time",
     )
     parser.add_argument(
-        "--until", type=past_unix_s, metavar="TIME", help="until this time, written as for --since"
+        "--until",
+        type=parse_past_time,
+        metavar="TIME",
+        help="until this time, written as for --since",
     )
     parser.add_argument(
         "-t", "--timestamps", action="store_true", help="show the time of each line"
@@ -134,7 +137,7 @@ async def _stream_lines(query: LogQuery, context: Context) -> AsyncIterator[tupl
     """Yield log lines as they arrive, and print the stream's notices."""
     import asyncio
 
-    from dray.cli.connection import again, connected
+    from dray.cli.connection import connected, refresh_context
     from dray.cli.log_stream import log_replies
 
     now = context
@@ -143,7 +146,7 @@ async def _stream_lines(query: LogQuery, context: Context) -> AsyncIterator[tupl
     async def stream(query: LogQuery) -> AsyncIterator[StreamLogsResponse]:
         nonlocal now, next_host
         if next_host is not None:
-            now = await asyncio.to_thread(again, now, next_host)
+            now = await asyncio.to_thread(refresh_context, now, next_host)
         async with connected(now) as client:
             try:
                 async for reply in client.stream_logs(query):
@@ -158,12 +161,12 @@ async def _stream_lines(query: LogQuery, context: Context) -> AsyncIterator[tupl
 
 
 def _build_query(given: argparse.Namespace, context: Context) -> LogQuery:
-    from dray.cli.command_line.targets import named, project_of
+    from dray.cli.command_line.targets import parse_target, resolve_project
     from dray.cli.exit_status import UsageError
     from dray.views import LogQuery
 
-    names = [named(text, given, context) for text in given.services]
-    projects = {name.project for name in names} or {project_of(given, context)}
+    names = [parse_target(text, given, context) for text in given.services]
+    projects = {name.project for name in names} or {resolve_project(given, context)}
     slots = tuple(sorted({name.slot for name in names if name.slot}))
     if len(projects) > 1 or (slots and len({name.service for name in names}) > 1):
         raise UsageError(

@@ -85,7 +85,7 @@ def run(given: argparse.Namespace, context: Context) -> int:
 def _list(_given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.lists import NodesView
-    from dray.cli.views.text import word
+    from dray.cli.views.text import enum_name
 
     reply = ask(context, lambda client: client.list_nodes())
     if reply.header.is_observed is False:
@@ -93,7 +93,7 @@ def _list(_given: argparse.Namespace, context: Context) -> ExitCode:
     context.show(NodesView(reply.nodes))
     for node in reply.nodes:
         for fault in node.faults:
-            context.warn(f"{node.record.name}: {word(fault.kind)}: {fault.message}")
+            context.warn(f"{node.record.name}: {enum_name(fault.kind)}: {fault.message}")
     return ExitCode.CONVERGED
 
 
@@ -113,13 +113,13 @@ def _availability_action(name: str) -> Callable[[argparse.Namespace, Context], E
         from functools import partial
 
         from dray.cli.connection import ask
-        from dray.cli.wait.drained import stays
+        from dray.cli.wait.drained import describe_unmovable_tasks
         from dray.model import Availability
 
         wanted: Availability = Availability[name]
         for node in given.nodes:
             is_drained = wanted is Availability.DRAIN
-            left = ask(context, partial(stays, node=node)) if is_drained else ""
+            left = ask(context, partial(describe_unmovable_tasks, node=node)) if is_drained else ""
             _update(context, node, availability=wanted)
             print(f"node {node}: {wanted.name.lower()}", file=context.out)
             if left:

@@ -30,7 +30,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Print one address per line; without a port argument, prefixed by its container port."""
-    from dray.cli.command_line.targets import named
+    from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import ask
     from dray.cli.exit_status import UsageError
 
@@ -38,7 +38,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     if given.port and not (number.isdecimal() and bool(slash) is bool(protocol)):
         raise UsageError(f"{given.port!r} is not a port", hint="write 80 or 53/udp")
     protocol = protocol or given.protocol or ("tcp" if given.port else "")
-    name = named(given.service, given, context, has_slot=False)
+    name = parse_target(given.service, given, context, has_slot=False)
     reply = ask(context, lambda client: client.get_service(name.project, name.service))
     ports = reply.service.record.spec.ports if reply.service else ()
     matching = [

@@ -17,22 +17,22 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import TaskTarget
 
-__all__ = ["Ports", "add_arguments", "ports", "run"]
+__all__ = ["PortPair", "add_arguments", "parse_port_pair", "run"]
 
 PORT_MAX: Final = 65_535
-PIECE_BYTES: Final = 65_536
+CHUNK_BYTES: Final = 65_536
 CONNECTIONS_MAX: Final = 32  # half of a node's stream limit, shared with logs and exec
 
 
 @dataclass(frozen=True, slots=True)
-class Ports:
+class PortPair:
     """A local port (0: any free one) and a container port."""
 
     here: int
     there: int
 
 
-def ports(text: str) -> Ports:
+def parse_port_pair(text: str) -> PortPair:
     """Parse `[LOCAL:]PORT`; `:PORT` means any free local port."""
     local, colon, remote = text.rpartition(":")
     local = local or ("0" if colon else remote)
@@ -41,7 +41,7 @@ def ports(text: str) -> Ports:
         raise argparse.ArgumentTypeError(
             f"{text[:40]!r} is not a TCP port: write 8080:80, or 80 for the same port here"
         )
-    return Ports(*numbers)
+    return PortPair(*numbers)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -59,7 +59,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "ports",
         nargs="+",
-        type=ports,
+        type=parse_port_pair,
         metavar="[LOCAL:]PORT",
         help="local port (default: the same one; empty: any free one), and port of the container",
     )
@@ -69,10 +69,10 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Listen, and forward every connection to the container."""
     import asyncio
 
-    from dray.cli.command_line.targets import named
+    from dray.cli.command_line.targets import parse_target
     from dray.views import TaskTarget
 
-    name = named(given.target, given, context)
+    name = parse_target(given.target, given, context)
     target = TaskTarget(project=name.project, service=name.service, slot=name.slot)
     return asyncio.run(_run(given, context, target))
 
@@ -123,7 +123,7 @@ class _Connections:
         if self._tasks:
             await asyncio.wait(self._tasks)
 
-    async def listen(self, address: str, wanted: Ports) -> asyncio.Server:
+    async def listen(self, address: str, wanted: PortPair) -> asyncio.Server:
         """Accept connections on a local port.
 
         Raises:
@@ -176,5 +176,5 @@ async def _read_chunks(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
     import contextlib
 
     with contextlib.suppress(ConnectionError):  # report a reset to the node as end of input
-        while piece := await reader.read(PIECE_BYTES):
+        while piece := await reader.read(CHUNK_BYTES):
             yield piece

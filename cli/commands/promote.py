@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format, add_waiting
+from dray.cli.command_line.arguments import add_format, add_wait_flags
 from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
@@ -16,7 +16,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     parser.add_argument("service", metavar="[PROJECT/]SERVICE", help="the service")
     add_project(parser)
-    add_waiting(parser)
+    add_wait_flags(parser)
     add_format(parser)
 
 
@@ -28,12 +28,12 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _promote(given: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.command_line.targets import named
+    from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
 
-    name = named(given.service, given, context, has_slot=False)
+    name = parse_target(given.service, given, context, has_slot=False)
     async with connected(context) as client:
         reply = await client.promote_service(name.project, name.service)
         changes = () if reply.service is None else (reply.service,)

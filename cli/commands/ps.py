@@ -8,9 +8,9 @@ from dray.cli.command_line.arguments import add_format
 from dray.cli.command_line.targets import (
     NoProject,
     add_project,
-    project_if_said,
-    project_of,
-    services_of,
+    explicit_project,
+    parse_services,
+    resolve_project,
 )
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
@@ -59,13 +59,13 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     services = given.services
     if services:
         try:
-            project, services = services_of(services, given, context)
+            project, services = parse_services(services, given, context)
         except NoProject as error:
             hint = f"{error.hint}; a whole project: -p {services[0]}"
             raise UsageError(error.message, hint=hint) from error
     else:
         # The ids are piped to commands that stop containers, so list one project, as Compose does.
-        project = (project_of if given.quiet else project_if_said)(given, context)
+        project = (resolve_project if given.quiet else explicit_project)(given, context)
     reply = ask(
         context,
         lambda client: client.list_tasks(

@@ -13,7 +13,7 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
-    from dray.cli.machine.readdressing import Readdressed
+    from dray.cli.machine.readdressing import ReaddressResult
 
 __all__ = ["add_arguments", "run"]
 
@@ -51,7 +51,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.addresses import HostPort, parse_host_port
     from dray.cli.machine.layout import Layout
     from dray.cli.machine.readdressing import Readdressing
-    from dray.cli.machine.supervision.services import services_of_this_machine
+    from dray.cli.machine.supervision.services import detect_services
     from dray.errors import FailedPrecondition, InvalidRequest
     from dray.ports import API_PORT
 
@@ -66,7 +66,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     layout = Layout()
     readdressing = Readdressing(
         layout,
-        services_of_this_machine(layout),
+        detect_services(layout),
         context.warn,
         lambda others: given.yes or _confirm_alone(others, context),
     )
@@ -94,13 +94,13 @@ def _confirm_alone(others: str, context: Context) -> bool:
     return sys.stdin.readline().strip().lower() in {"y", "yes"}
 
 
-def _update_contexts(done: Readdressed, context: Context) -> None:
+def _update_contexts(done: ReaddressResult, context: Context) -> None:
     """Update the calling user's contexts to the cluster's new address."""
     from dataclasses import replace
 
-    from dray.cli.access.contexts import Contexts, config_folder
+    from dray.cli.access.contexts import Contexts, config_directory
 
-    contexts = Contexts(config_folder(dict(context.settings.environment)))
+    contexts = Contexts(config_directory(dict(context.settings.environment)))
     for name in contexts.names():
         try:
             saved = contexts.read(name)

@@ -6,7 +6,7 @@ import argparse
 import re
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_format, add_waiting
+from dray.cli.command_line.arguments import add_format, add_wait_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -47,7 +47,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--moves", type=int, default=100, metavar="N", help="at most N moves (default: 100)"
     )
-    add_waiting(parser)
+    add_wait_flags(parser)
     add_format(parser)
 
 
@@ -99,7 +99,7 @@ async def _apply(given: argparse.Namespace, context: Context, goal: RebalanceGoa
 
 def _stop(context: Context) -> ExitCode:
     from dray.cli.connection import ask
-    from dray.cli.views.text import counted
+    from dray.cli.views.text import pluralize
 
     async def stop(client: Client) -> int:
         await client.update_rebalancing(stop=True)
@@ -107,16 +107,16 @@ def _stop(context: Context) -> ExitCode:
         return len(run.moves) if run is not None else 0
 
     left = ask(context, stop)
-    print(f"no more moves start; {counted(left, 'task')} still moving", file=context.out)
+    print(f"no more moves start; {pluralize(left, 'task')} still moving", file=context.out)
     return ExitCode.CONVERGED
 
 
 def _set_automatic(context: Context, settings: RebalanceSettings) -> ExitCode:
     from dray.cli.connection import ask
-    from dray.cli.views.text import word
+    from dray.cli.views.text import enum_name
 
     ask(context, lambda client: client.update_rebalancing(settings=settings))
-    print(f"automatic rebalancing: {word(settings.mode)}", file=context.out)
+    print(f"automatic rebalancing: {enum_name(settings.mode)}", file=context.out)
     return ExitCode.CONVERGED
 
 

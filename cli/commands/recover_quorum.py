@@ -27,7 +27,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     from dray.cli.machine.layout import Layout
     from dray.cli.machine.readdressing import Readdressing
-    from dray.cli.machine.supervision.services import services_of_this_machine
+    from dray.cli.machine.supervision.services import detect_services
     from dray.errors import FailedPrecondition
 
     if not given.yes and not sys.stdin.isatty():
@@ -47,7 +47,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         return sys.stdin.readline().strip().lower() in {"y", "yes"}
 
     layout = Layout()
-    steps = Readdressing(layout, services_of_this_machine(layout), context.warn, confirm)
+    steps = Readdressing(layout, detect_services(layout), context.warn, confirm)
     result = asyncio.run(steps.recover_quorum())
     if not lost:
         print("the cluster has quorum: there is nothing to recover", file=context.out)

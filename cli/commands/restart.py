@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format, add_waiting
+from dray.cli.command_line.arguments import add_format, add_wait_flags
 from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
@@ -21,7 +21,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="only these services (default: all)",
     )
     add_project(parser)
-    add_waiting(parser)
+    add_wait_flags(parser)
     add_format(parser)
 
 
@@ -33,12 +33,12 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _restart(given: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.command_line.targets import services_of
+    from dray.cli.command_line.targets import parse_services
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
 
-    project, services = services_of(given.services, given, context)
+    project, services = parse_services(given.services, given, context)
     async with connected(context) as client:
         reply = await client.restart_services(project, services)
         view = ChangesView(project, reply.revision, reply.services)

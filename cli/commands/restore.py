@@ -45,23 +45,23 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     from dray.addresses import is_ip
     from dray.cli.machine.layout import Layout
+    from dray.cli.machine.store.encryption import Secret, is_encrypted_with_key
     from dray.cli.machine.store.key_file import read_key_file
     from dray.cli.machine.store.restore import restore
-    from dray.cli.machine.store.sealed import Secret, is_sealed_with_key
-    from dray.cli.machine.store.settings import known_as
-    from dray.cli.views.text import instant
+    from dray.cli.machine.store.settings import read_member_identity
+    from dray.cli.views.text import format_timestamp
     from dray.clock import SystemClock
     from dray.names import dns_label
 
     layout = Layout()
-    name, address = known_as(layout)
+    name, address = read_member_identity(layout)
     name = given.name or name or dns_label(socket.gethostname().partition(".")[0]) or "manager"
     address = given.address or address
     if not is_ip(address):
         raise UsageError("this machine has no address yet", hint="give its IP with --address")
     path = Path(given.file)
     with path.open("rb") as file:
-        has_key = is_sealed_with_key(file, str(path))
+        has_key = is_encrypted_with_key(file, str(path))
     secret: Secret
     if not has_key:
         secret = passphrase(given.passphrase_file, is_new=False)
@@ -77,7 +77,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         address=address,
         now_unix_s=SystemClock().unix_s(),
     )
-    made = instant(restored.made_unix_s)
+    made = format_timestamp(restored.made_unix_s)
     print(f"the cluster is restored as it was at {made}", file=context.out)
     if restored.replaced is not None:
         context.warn(f"the previous data of this machine is in {restored.replaced}")

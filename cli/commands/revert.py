@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format, add_waiting, revision
+from dray.cli.command_line.arguments import add_format, add_wait_flags, revision
 from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
@@ -29,7 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="default: the last different one that served; see `dray history`",
     )
     add_project(parser)
-    add_waiting(parser)
+    add_wait_flags(parser)
     add_format(parser)
 
 
@@ -42,12 +42,12 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _revert(given: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.command_line.targets import named
+    from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
 
-    name = named(given.service, given, context, has_slot=False)
+    name = parse_target(given.service, given, context, has_slot=False)
     async with connected(context) as client:
         reply = await client.revert_service(name.project, name.service, given.revision)
         changes = () if reply.service is None else (reply.service,)
@@ -56,12 +56,12 @@ async def _revert(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _revert_project(given: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.command_line.targets import project_if_said
+    from dray.cli.command_line.targets import explicit_project
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
 
-    project = project_if_said(given, context)
+    project = explicit_project(given, context)
     if not project:
         raise UsageError(
             "no service or project is named",

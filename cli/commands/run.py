@@ -87,16 +87,16 @@ async def _run_service(given: argparse.Namespace, context: Context) -> int:
     import asyncio
     import signal
 
-    from dray.cli.command_line.targets import named
+    from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import connected
-    from dray.cli.running import FollowedRun
+    from dray.cli.job_output import FollowedRun
 
     main = asyncio.current_task()
     assert main is not None
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) is not signal.SIG_IGN:  # respect `nohup`
             asyncio.get_running_loop().add_signal_handler(number, main.cancel)
-    name = named(given.target, given, context, has_slot=False)
+    name = parse_target(given.target, given, context, has_slot=False)
     is_inside = given.interactive or given.tty
     async with connected(context) as client:
         options = _build_run_options(given, context, is_inside=is_inside)
@@ -107,9 +107,9 @@ async def _run_service(given: argparse.Namespace, context: Context) -> int:
                 print(created.run, file=context.out)
                 return ExitCode.CONVERGED
             followed = FollowedRun(client, context, name.project, created.run)
-            if is_inside and await followed.until_running():
+            if is_inside and await followed.wait_until_running():
                 return await _run_interactive(client, name.project, created.run, given)
-            await followed.until_over()
+            await followed.stream_until_finished()
         except asyncio.CancelledError:
             created = await creating  # or the run would continue with nobody knowing its name
             context.warn(f"stopping {created.run}")
@@ -125,7 +125,7 @@ async def _run_interactive(
     client: Client, project: str, name: str, given: argparse.Namespace
 ) -> int:
     """Exec the command, attached to this terminal, in a container that is kept alive for it."""
-    from dray.cli.screen.terminal import attached, terminal_size
+    from dray.cli.screen.terminal import run_attached, terminal_size
     from dray.views import ExecStart, TaskTarget
 
     has_tty = not given.no_tty and sys.stdin.isatty() and sys.stdout.isatty()
@@ -137,7 +137,7 @@ async def _run_interactive(
         size=terminal_size() if has_tty else None,
     )
     try:
-        return await attached(client, start)
+        return await run_attached(client, start)
     finally:
         with contextlib.suppress(NotFound):  # already stopped by someone else
             await client.stop_run(project, name)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format, add_waiting
+from dray.cli.command_line.arguments import add_format, add_wait_flags
 from dray.cli.command_line.targets import add_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
@@ -18,7 +18,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "scales", nargs="+", metavar="[PROJECT/]SERVICE=REPLICAS", help="the new replica counts"
     )
     add_project(parser)
-    add_waiting(parser)
+    add_wait_flags(parser)
     add_format(parser)
 
 
@@ -46,7 +46,7 @@ async def _scale(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _parse_scales(given: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:
-    from dray.cli.command_line.targets import named
+    from dray.cli.command_line.targets import parse_target
     from dray.cli.exit_status import UsageError
 
     projects: set[str] = set()
@@ -58,7 +58,7 @@ def _parse_scales(given: argparse.Namespace, context: Context) -> tuple[str, dic
                 f"{text!r} has no valid number of replicas",
                 hint="write SERVICE=REPLICAS, for example web=3",
             )
-        target = named(name, given, context, has_slot=False)
+        target = parse_target(name, given, context, has_slot=False)
         projects.add(target.project)
         replicas[target.service] = int(number)
     if len(projects) > 1:

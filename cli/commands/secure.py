@@ -23,30 +23,30 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
     """Migrate the cluster, and list the nodes that did not follow."""
     import asyncio
 
-    from dray.cli.access.contexts import Contexts, config_folder
+    from dray.cli.access.contexts import Contexts, config_directory
     from dray.cli.commands.init import save_admin
-    from dray.cli.machine.former import former_node
     from dray.cli.machine.layout import Layout
-    from dray.cli.machine.setup import ADMIN, Place, Setup
-    from dray.cli.machine.supervision.services import services_of_this_machine
+    from dray.cli.machine.legacy_membership import read_legacy_node
+    from dray.cli.machine.setup import ADMIN, HostOptions, Setup
+    from dray.cli.machine.supervision.services import detect_services
     from dray.errors import FailedPrecondition
 
     layout = Layout()
-    former = former_node(layout)
+    former = read_legacy_node(layout)
     if former is None:
         raise FailedPrecondition(
             "this machine has no node in a cluster with an etcd of its own",
             hint="`dray init` makes a cluster that has certificates from the start",
         )
-    contexts = Contexts(config_folder(dict(context.settings.environment)))
+    contexts = Contexts(config_directory(dict(context.settings.environment)))
     contexts.check_writable()
 
     async def secure() -> tuple[str, str, str, tuple[str, ...]]:
-        setup = Setup(layout, services_of_this_machine(layout), context.warn)
-        place = Place(former.name, former.address, former.docker_host)
+        setup = Setup(layout, detect_services(layout), context.warn)
+        place = HostOptions(former.name, former.address, former.docker_host)
         made = await setup.secure(former, place)
         await asyncio.to_thread(save_admin, contexts, made, place.name)
-        missing = await setup.wait_followed(made)
+        missing = await setup.wait_for_rejoined_nodes(made)
         return made.address, *await setup.tokens(made), missing
 
     address, worker, manager, missing = asyncio.run(secure())

@@ -22,9 +22,9 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Start the services, and wait until they run."""
     import asyncio
 
-    from dray.cli.command_line.targets import services_of
+    from dray.cli.command_line.targets import parse_services
 
-    project, names = services_of(given.services, given, context)
+    project, names = parse_services(given.services, given, context)
     return asyncio.run(_start(given, context, project, names))
 
 

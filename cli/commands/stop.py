@@ -25,9 +25,9 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Stop the services, and wait until their containers have ended."""
     import asyncio
 
-    from dray.cli.command_line.targets import services_of
+    from dray.cli.command_line.targets import parse_services
 
-    project, names = services_of(given.services, given, context)
+    project, names = parse_services(given.services, given, context)
     return asyncio.run(_stop(given, context, project, names))
 
 
@@ -179,14 +179,14 @@ async def _wait_for_runs(
     import asyncio
 
     from dray.cli.screen.status_line import StatusLine
-    from dray.cli.wait.removed import until_ended
+    from dray.cli.wait.removed import wait_until_tasks_gone
 
     if not runs:
         return ExitCode.CONVERGED
     try:
         async with asyncio.timeout(timeout_s):
             with StatusLine(context.err) as line:
-                await until_ended(client, project, runs, line.show)
+                await wait_until_tasks_gone(client, project, runs, line.show)
     except TimeoutError:
         context.warn(f"{', '.join(runs)}: still stopping after {timeout_s:g} s")
         return ExitCode.TIMED_OUT

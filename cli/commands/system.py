@@ -10,7 +10,7 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
 if TYPE_CHECKING:
-    from dray.cli.storage.core import Prune
+    from dray.cli.storage.core import NodePrunePlan
     from dray.client import Client
 
 __all__ = ["add_arguments", "run"]
@@ -54,10 +54,10 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 def _usage(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
-    from dray.cli.storage.asking import ask_nodes
+    from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import DiskView
 
-    inventory = ask(context, lambda client: ask_nodes(client, given.nodes, with_sizes=True))
+    inventory = ask(context, lambda client: fetch_inventory(client, given.nodes, with_sizes=True))
     context.show(DiskView(inventory.nodes))
     for line in inventory.missing:
         context.warn(f"warning: {line}")
@@ -71,16 +71,16 @@ def _prune(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.exit_status import UsageError
     from dray.cli.screen.confirm import is_confirmed
-    from dray.cli.storage.asking import ask_nodes
-    from dray.cli.storage.core import pruned
+    from dray.cli.storage.core import plan_prune
+    from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.storage.pruning import needed_images, remove_unused
     from dray.cli.views.storage import prune_lines
-    from dray.cli.views.text import bytes_text, counted
+    from dray.cli.views.text import bytes_text, pluralize
 
-    async def plan(client: Client) -> tuple[list[Prune], tuple[str, ...]]:
-        inventory = await ask_nodes(client, given.nodes, with_sizes=True)
+    async def plan(client: Client) -> tuple[list[NodePrunePlan], tuple[str, ...]]:
+        inventory = await fetch_inventory(client, given.nodes, with_sizes=True)
         needed = await needed_images(client)
-        prunes = pruned(inventory.nodes, needed, is_all=given.all, with_volumes=given.volumes)
+        prunes = plan_prune(inventory.nodes, needed, is_all=given.all, with_volumes=given.volumes)
         return prunes, inventory.missing
 
     prunes, missing = ask(context, plan)
@@ -94,7 +94,7 @@ def _prune(given: argparse.Namespace, context: Context) -> ExitCode:
         context.out.writelines(f"{line}\n" for line in prune_lines(prune))
     context.out.flush()
     freed = bytes_text(sum(prune.bytes_min for prune in prunes))
-    where = counted(len(prunes), "node")
+    where = pluralize(len(prunes), "node")
     if not given.yes:
         if not sys.stdin.isatty():
             raise UsageError("confirmation is needed, and this is not a terminal", hint="add --yes")

@@ -15,7 +15,7 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
 if TYPE_CHECKING:
-    from dray.cli.access.tokens import Made
+    from dray.cli.access.tokens import CreatedToken
 
 __all__ = ["add_arguments", "run", "show_command"]
 
@@ -71,16 +71,16 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _create(given: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.access.tokens import make, own_authority
+    from dray.cli.access.tokens import create_token, read_ca_key
     from dray.cli.connection import ask
     from dray.views import TokenKind
 
     user = getattr(given, "user", "")
     kind = TokenKind.MANAGER if getattr(given, "manager", False) else TokenKind.WORKER
-    authority = own_authority(context)
+    authority = read_ca_key(context)
     made = ask(
         context,
-        lambda client: make(
+        lambda client: create_token(
             client,
             authority,
             TokenKind.USER if user else kind,
@@ -96,13 +96,13 @@ def _create(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def show_command(made: Made, context: Context) -> None:
+def show_command(made: CreatedToken, context: Context) -> None:
     """Print the command to run on the other host, and when the token expires."""
-    from dray.cli.views.text import age
+    from dray.cli.views.text import format_age
 
     token = made.token
     left = {None: "", 1: ", once"}.get(token.uses_left, f", {token.uses_left} times")
-    validity = age(token.created_unix_s, token.expires_unix_s)
+    validity = format_age(token.created_unix_s, token.expires_unix_s)
     print(f"run on the other machine, within {validity}{left}:", file=context.err)
     print(f"  {made.command}", file=context.err)
 

@@ -6,7 +6,7 @@ import argparse
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.targets import add_project, project_if_said
+from dray.cli.command_line.targets import add_project, explicit_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
-LINES: Final = 1_000
+SNAPSHOT_LINES_MAX: Final = 1_000
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -26,16 +26,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Open the TUI on its usage page; print it once if the output is not a terminal."""
-    from dray.cli.commands.ui import INSTALL, is_installed, is_terminal, show
+    from dray.cli.commands.ui import INSTALL_COMMAND, is_installed, is_terminal, show
     from dray.cli.connection import ask
 
-    project = project_if_said(given, context)
+    project = explicit_project(given, context)
     if not given.once and is_terminal():
         if is_installed():
-            from dray.cli.ui.core.places import Kind
+            from dray.cli.ui.core.locations import PageKind
 
-            return asyncio.run(show(context, project, Kind.USE))
-        context.warn(f"this is a snapshot; to follow it live: {INSTALL}")
+            return asyncio.run(show(context, project, PageKind.USE))
+        context.warn(f"this is a snapshot; to follow it live: {INSTALL_COMMAND}")
     ask(context, lambda client: _print(client, context, project))
     return ExitCode.CONVERGED
 
@@ -56,4 +56,4 @@ async def _print(client: Client, context: Context, project: str) -> None:
     console = Console(
         file=context.out, no_color=not context.settings.is_color, highlight=False, markup=False
     )
-    console.print(screen(state, LINES, SystemClock().unix_s()))
+    console.print(screen(state, SNAPSHOT_LINES_MAX, SystemClock().unix_s()))

@@ -9,22 +9,22 @@ from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.targets import add_project, project_if_said
+from dray.cli.command_line.targets import add_project, explicit_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
     from dray.cli.settings import CliSettings
-    from dray.cli.ui.core.places import Kind
-    from dray.cli.ui.opening import Opening
+    from dray.cli.ui.core.locations import PageKind
+    from dray.cli.ui.startup_screen import StartupScreen
     from dray.views import GetClusterInfoResponse
 
-__all__ = ["INSTALL", "add_arguments", "is_installed", "is_terminal", "run", "show"]
+__all__ = ["INSTALL_COMMAND", "add_arguments", "is_installed", "is_terminal", "run", "show"]
 
-INSTALL: Final = f"`{sys.executable} -m pip install 'textual>=8'`"
-LEAVES_S: Final = 0.001  # lets requests go out before imports block the event loop
-TOLD_S: Final = 0.5  # for the cluster's initial state
-DRAW_S: Final = 0.05
+INSTALL_COMMAND: Final = f"`{sys.executable} -m pip install 'textual>=8'`"
+REQUEST_FLUSH_S: Final = 0.001  # lets requests go out before imports block the event loop
+FIRST_SNAPSHOT_TIMEOUT_S: Final = 0.5  # for the cluster's initial state
+REDRAW_INTERVAL_S: Final = 0.05
 PAGES: Final = (
     *("projects", "services", "tasks", "nodes", "events", "jobs", "use"),
     *("images", "volumes", "routes", "secrets"),
@@ -46,16 +46,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Run the TUI until the user quits."""
-    from dray.cli.ui.core.places import Kind
+    from dray.cli.ui.core.locations import PageKind
 
     if not is_installed():
         raise UsageError(
             "`dray ui` needs the Python package textual",
-            hint=INSTALL,
+            hint=INSTALL_COMMAND,
         )
     if not is_terminal():
         raise UsageError("this is not a terminal", hint="`dray ps` and `dray ls` print lists")
-    return asyncio.run(show(context, project_if_said(given, context), Kind(given.page)))
+    return asyncio.run(show(context, explicit_project(given, context), PageKind(given.page)))
 
 
 def is_installed() -> bool:
@@ -71,17 +71,17 @@ def is_terminal() -> bool:
     return sys.stdin.isatty() and sys.stdout.isatty() and sys.stderr.isatty()
 
 
-async def show(context: Context, project: str, kind: Kind) -> ExitCode:
+async def show(context: Context, project: str, kind: PageKind) -> ExitCode:
     """Run the TUI, starting on a given page.
 
     Raises:
         DrayError: The cluster cannot be reached, or refuses.
     """
     from dray.cli.connection import connected
-    from dray.cli.ui.core.cluster import Cluster
+    from dray.cli.ui.core.cluster import ClusterState
     from dray.cli.ui.following import follow_cluster
 
-    settings, cluster, known = context.settings, Cluster(), asyncio.Event()
+    settings, cluster, known = context.settings, ClusterState(), asyncio.Event()
 
     def told() -> None:
         if cluster.is_known:
@@ -91,12 +91,12 @@ async def show(context: Context, project: str, kind: Kind) -> ExitCode:
         following = asyncio.create_task(follow_cluster(cluster, client, project, told), name="news")
         answer = asyncio.create_task(client.get_cluster_info(), name="first answer")
         try:
-            await asyncio.sleep(LEAVES_S)
+            await asyncio.sleep(REQUEST_FLUSH_S)
             from dray.cli.ui.core.session import Session  # overlaps the cluster's response
-            from dray.cli.ui.opening import Opening
+            from dray.cli.ui.startup_screen import StartupScreen
 
             session = Session(project, kind, cluster)
-            with Opening(session, is_color=settings.is_color) as opening:
+            with StartupScreen(session, is_color=settings.is_color) as opening:
                 await _show_while_importing(opening, known, answer)
                 from dray.cli.ui.app import ClusterApp
 
@@ -118,7 +118,7 @@ async def show(context: Context, project: str, kind: Kind) -> ExitCode:
 
 
 async def _show_while_importing(
-    opening: Opening, known: asyncio.Event, answer: asyncio.Task[GetClusterInfoResponse]
+    opening: StartupScreen, known: asyncio.Event, answer: asyncio.Task[GetClusterInfoResponse]
 ) -> None:
     """Show the cluster's state while the slower import of Textual is running.
 
@@ -127,14 +127,14 @@ async def _show_while_importing(
     """
     opening.draw()
     with suppress(TimeoutError):  # the import would slow the first picture down
-        async with asyncio.timeout(TOLD_S):
+        async with asyncio.timeout(FIRST_SNAPSHOT_TIMEOUT_S):
             await known.wait()
     importing = asyncio.create_task(asyncio.to_thread(import_module, "dray.cli.ui.app"))
     waiting: set[asyncio.Task[Any]] = {importing, answer}
     while waiting:
         opening.draw()
         done, waiting = await asyncio.wait(
-            waiting, timeout=DRAW_S, return_when=asyncio.FIRST_COMPLETED
+            waiting, timeout=REDRAW_INTERVAL_S, return_when=asyncio.FIRST_COMPLETED
         )
         for task in done:
             task.result()

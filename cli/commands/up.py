@@ -6,12 +6,18 @@ import argparse
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.command_line.arguments import add_compose, add_format, add_waiting, duration_s, scale
+from dray.cli.command_line.arguments import (
+    add_compose,
+    add_format,
+    add_wait_flags,
+    duration_s,
+    scale,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
 if TYPE_CHECKING:
-    from dray.cli.watching.core import Rule
+    from dray.cli.watching.core import WatchRule
     from dray.client import Client
     from dray.compose import Loaded, LoadRequest, Problem
     from dray.errors import DrayError
@@ -70,7 +76,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="keep running, and apply file changes as `develop.watch` says, until Ctrl-C",
     )
-    add_waiting(parser)
+    add_wait_flags(parser)
     parser.add_argument(
         "--wait", action="store_true", help="wait until the services run, even with -d"
     )
@@ -119,12 +125,14 @@ def _check_pull(given: argparse.Namespace) -> None:
     given.pull = pull
 
 
-def _load_watch_rules(given: argparse.Namespace, context: Context) -> tuple[str, tuple[Rule, ...]]:
+def _load_watch_rules(
+    given: argparse.Namespace, context: Context
+) -> tuple[str, tuple[WatchRule, ...]]:
     """Return the project's name and its watch rules."""
     from pathlib import Path
 
     from dray.cli.compose.files import load_request
-    from dray.cli.watching.core import rules_of
+    from dray.cli.watching.core import parse_watch_rules
     from dray.compose import Rejected, load
     from dray.files import DiskFiles
 
@@ -132,7 +140,7 @@ def _load_watch_rules(given: argparse.Namespace, context: Context) -> tuple[str,
     request = load_request(given, dict(context.settings.environment), str(Path.cwd()), files)
     loaded = load(request, files)
     assert not isinstance(loaded, Rejected), "it was loaded a moment ago"
-    return loaded.project.name, rules_of(loaded.config, given.services)
+    return loaded.project.name, parse_watch_rules(loaded.config, given.services)
 
 
 def _deploy(given: argparse.Namespace, context: Context) -> int:
@@ -175,13 +183,13 @@ def _deploy(given: argparse.Namespace, context: Context) -> int:
     loaded = _select_services(given, loaded)
     images: dict[str, str] = {}
     if loaded.builds:
-        from dray.cli.compose.images import built
+        from dray.cli.compose.images import build_images
 
-        loaded, images = built(given, context, loaded)
+        loaded, images = build_images(given, context, loaded)
     try:
         return asyncio.run(_apply(given, context, loaded, in_file, images, read_at_s))
     except DrayError as error:
-        say_where(error, loaded)
+        add_source_position(error, loaded)
         raise
 
 
@@ -189,13 +197,13 @@ def _select_services(given: argparse.Namespace, loaded: Loaded) -> Loaded:
     """Return the project with only the requested services, at the requested scale."""
     import dataclasses
 
-    from dray.cli.compose.build_command import in_order
+    from dray.cli.compose.build_command import order_builds
     from dray.cli.compose.selection import scaled, select
 
     project = loaded.project
     if given.services:
         project = select(project, given.services, with_dependencies=not given.no_deps)
-    builds = in_order(loaded.builds, {service.name for service in project.services})
+    builds = order_builds(loaded.builds, {service.name for service in project.services})
     return dataclasses.replace(loaded, project=scaled(project, dict(given.scales)), builds=builds)
 
 
@@ -210,10 +218,12 @@ def _with_local_files(
 
     directory = request.project_directory or os.path.dirname(request.files[0])
     if given.watch:
-        from dray.cli.watching.core import rules_of
-        from dray.cli.watching.started_files import with_started_files
+        from dray.cli.watching.core import parse_watch_rules
+        from dray.cli.watching.restart_files import with_sync_restart_files
 
-        started = with_started_files(loaded.project, rules_of(loaded.config), directory)
+        started = with_sync_restart_files(
+            loaded.project, parse_watch_rules(loaded.config), directory
+        )
         loaded = dataclasses.replace(loaded, project=started)
     services = frozenset(
         service.name for service in _select_services(given, loaded).project.services
@@ -221,7 +231,7 @@ def _with_local_files(
     return resolve_mounts(context, loaded, directory, services, is_recreated=given.force_recreate)
 
 
-def say_where(error: DrayError, loaded: Loaded) -> None:
+def add_source_position(error: DrayError, loaded: Loaded) -> None:
     """Prefix the cluster's error with the file and line, if it names a Compose field."""
     error.message = _position_prefix(loaded, error.context.get("field", "")) + error.message
 
@@ -284,8 +294,8 @@ async def _apply(
     import time
 
     from dray.cli.compose.image_pins import pin_images
-    from dray.cli.connection import connected, tell_warnings
-    from dray.cli.wait.removed import after_removal
+    from dray.cli.connection import connected, print_warnings
+    from dray.cli.wait.removed import retry_after_removal
     from dray.client import Write
 
     project = loaded.project
@@ -295,7 +305,7 @@ async def _apply(
         project = await pin_images(client, project, credentials, context.warn, pull=given.pull)
         if not given.dry_run:
             await _prepare(client, context, project, built, credentials)
-        reply = await after_removal(
+        reply = await retry_after_removal(
             client,
             context,
             project.name,
@@ -312,15 +322,15 @@ async def _apply(
         # Imported only now, so that the deployment does not wait for the reporting code.
         from dray.cli.views.changes import ChangesView
         from dray.cli.wait.converged import finish
-        from dray.cli.wait.overwritten import tell_overwritten, was_replaced
+        from dray.cli.wait.overwritten import warn_about_overwritten, was_replaced
 
-        tell_warnings(context, reply.header)
+        print_warnings(context, reply.header)
         changes = _tell_orphans(context, project.name, reply.services, in_file)
         reply = dataclasses.replace(reply, services=tuple(changes))
         if given.dry_run:
             return _show_plan(context, project, reply)
         view = ChangesView(project.name, reply.revision, reply.services)
-        await tell_overwritten(client, context, project.name, reply.services, read_ago_s)
+        await warn_about_overwritten(client, context, project.name, reply.services, read_ago_s)
         status = await finish(client, context, given, project.name, view)
         if status is not ExitCode.CONVERGED or given.detach:
             return status
@@ -358,12 +368,12 @@ async def _prepare(
     """Run the preflight steps, which fail before anything is changed."""
     from dray.cli.compose.existing_volumes import check_old_data
     from dray.cli.compose.image_transfer import send_images
-    from dray.cli.compose.prepull import fetch_first
+    from dray.cli.compose.prepull import prepull_images
 
     await check_old_data(client, project)
     if built:
         await send_images(client, built, context.err, is_color=context.settings.is_color)
-    await fetch_first(client, context, project, credentials)
+    await prepull_images(client, context, project, credentials)
 
 
 def _show_plan(context: Context, spec: ProjectSpec, reply: ApplyProjectResponse) -> ExitCode:

@@ -15,7 +15,7 @@ from dray.cli.exit_status import ExitCode
 from dray.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from dray.cli.access.tokens import Made
+    from dray.cli.access.tokens import CreatedToken
     from dray.client import Client
     from dray.views import Quota, User
 
@@ -104,19 +104,19 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _add(given: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.access.tokens import make, own_authority
+    from dray.cli.access.tokens import create_token, read_ca_key
     from dray.cli.connection import ask
-    from dray.cli.views.access import rights
-    from dray.cli.views.text import age
+    from dray.cli.views.access import describe_permissions
+    from dray.cli.views.text import format_age
     from dray.client import Write
     from dray.errors import AlreadyExists, RevisionConflict
     from dray.views import Role, TokenKind, User
 
-    authority = own_authority(context)
+    authority = read_ca_key(context)
     role, projects = Role[given.role.upper()], tuple(given.projects or ())
     user = User(given.name, role, projects, quota=_updated_quota(given, None))
 
-    async def add(client: Client) -> tuple[Made, User]:
+    async def add(client: Client) -> tuple[CreatedToken, User]:
         try:
             stored = (await client.set_user(user, Write(if_revision=0))).user or user
         except RevisionConflict as error:
@@ -126,12 +126,12 @@ def _add(given: argparse.Namespace, context: Context) -> ExitCode:
                 f"`dray token --user {user.name}` lets them log in again",
             ) from error
         hosts = context.settings.hosts
-        made = await make(client, authority, TokenKind.USER, user=user.name, hosts=hosts)
+        made = await create_token(client, authority, TokenKind.USER, user=user.name, hosts=hosts)
         return made, stored
 
     made, stored = ask(context, add)
-    validity = age(made.token.created_unix_s, made.token.expires_unix_s)
-    may = rights(stored)
+    validity = format_age(made.token.created_unix_s, made.token.expires_unix_s)
+    may = describe_permissions(stored)
     context.warn(f"{user.name} may {may}. To log in, once, within {validity}:")
     print(made.command, file=context.out)
     return ExitCode.CONVERGED
@@ -170,9 +170,9 @@ def _set(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _describe_user(user: User) -> str:
-    from dray.cli.views.access import rights
+    from dray.cli.views.access import describe_permissions
 
-    return f"user {user.name}: may {rights(user)}"
+    return f"user {user.name}: may {describe_permissions(user)}"
 
 
 def _updated_quota(given: argparse.Namespace, known: Quota | None) -> Quota | None:

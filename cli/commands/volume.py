@@ -94,12 +94,14 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 def _list(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
-    from dray.cli.storage.asking import ask_nodes
     from dray.cli.storage.core import volumes_of
+    from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import VolumesView
     from dray.clock import SystemClock
 
-    inventory = ask(context, lambda client: ask_nodes(client, given.nodes, with_sizes=given.size))
+    inventory = ask(
+        context, lambda client: fetch_inventory(client, given.nodes, with_sizes=given.size)
+    )
     volumes = volumes_of(inventory.nodes, given.project_name or "", is_all=given.all)
     context.show(VolumesView(volumes, SystemClock().unix_s()))
     for line in inventory.missing:
@@ -107,7 +109,7 @@ def _list(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-async def _found(
+async def _find_volumes(
     client: Client,
     context: Context,
     names: Sequence[str],
@@ -132,15 +134,15 @@ async def _found(
         UsageError: One does not exist, or is on several nodes of which none is named.
         Unavailable: One is on none of the nodes that respond, and others do not.
     """
-    from dray.cli.storage.asking import ask_nodes
-    from dray.cli.storage.core import volumes_named
+    from dray.cli.storage.core import find_volumes_by_name
+    from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.storage.recovery import chosen_copies
     from dray.errors import Unavailable
 
-    known = await ask_nodes(client, nodes, with_sizes=with_sizes)
+    known = await fetch_inventory(client, nodes, with_sizes=with_sizes)
     volumes = []
     for name in names:
-        copies = volumes_named(name, known.nodes)
+        copies = find_volumes_by_name(name, known.nodes)
         if not copies and known.missing:
             raise Unavailable(
                 f"volume {name} may be on a node that did not respond: {'; '.join(known.missing)}",
@@ -176,7 +178,7 @@ async def _find_one_volume(
     """Find the single copy of a volume that the command means."""
     from dray.views import VolumeTarget
 
-    copies = await _found(client, context, [name], given.nodes, is_sure=is_sure)
+    copies = await _find_volumes(client, context, [name], given.nodes, is_sure=is_sure)
     if len(copies) > 1:
         raise UsageError(
             f"{name} is on {len(copies)} of these nodes", hint="choose one with --node NODE"
@@ -193,19 +195,19 @@ async def _find_one_volume(
 
 
 async def _copy(given: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.commands.cp import copied, sides
+    from dray.cli.commands.cp import copy_and_report, parse_copy_sides
     from dray.cli.connection import connected
     from dray.views import CopyOptions, TaskTarget
 
     example = "dray volume cp ./file shop/data:/, or dray volume cp shop/data:/file ."
-    source, target = sides(given, example)
+    source, target = parse_copy_sides(given, example)
     name, path = source or target or ("", "")
     async with connected(context) as client:
         volume, _ = await _find_one_volume(client, context, given, name)
         options = CopyOptions(
             TaskTarget(), path, given.archive, follow_links=given.follow_link, volume=volume
         )
-        await copied(client, context, given, options, is_out=source is not None)
+        await copy_and_report(client, context, given, options, is_out=source is not None)
     return ExitCode.CONVERGED
 
 
@@ -291,8 +293,8 @@ async def _move(given: argparse.Namespace, context: Context) -> ExitCode:
     import dataclasses
 
     from dray.cli.connection import connected
-    from dray.cli.storage.asking import ask_nodes
-    from dray.cli.storage.core import volumes_named
+    from dray.cli.storage.core import find_volumes_by_name
+    from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.storage.volume_copies import copy, discard
     from dray.client import Write
     from dray.errors import FailedPrecondition
@@ -307,8 +309,8 @@ async def _move(given: argparse.Namespace, context: Context) -> ExitCode:
             )
         where = (volume.project, volume.name, given.target)
         await client.move_volume(*where, Write(dry_run=True))  # refused before anything is copied
-        on_target = await ask_nodes(client, [given.target])
-        if on_target.missing or volumes_named(volume.name, on_target.nodes):
+        on_target = await fetch_inventory(client, [given.target])
+        if on_target.missing or find_volumes_by_name(volume.name, on_target.nodes):
             why = (
                 "; ".join(on_target.missing) or f"{given.target} has a volume of this name already"
             )
@@ -328,33 +330,33 @@ async def _move(given: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import connected
-    from dray.cli.storage.core import shown_name
+    from dray.cli.storage.core import volume_display_name
     from dray.cli.views.text import bytes_text
     from dray.errors import FailedPrecondition
     from dray.views import StorageRemoval
 
     async with connected(context) as client:
-        copies = await _found(
+        copies = await _find_volumes(
             client, context, given.volumes, given.nodes, with_sizes=True, is_removal=True
         )
         for node, volume in copies:
             if volume.users:
                 raise FailedPrecondition(
-                    f"{', '.join(volume.users)} uses {shown_name(volume)} on {node}; nothing was "
-                    "removed",
+                    f"{', '.join(volume.users)} uses {volume_display_name(volume)} on {node}; "
+                    "nothing was removed",
                     hint="`dray down SERVICE` removes a service, `dray stop SERVICE` stops it",
                 )
         for node, volume in copies:
             size = "" if volume.size_bytes is None else f", {bytes_text(volume.size_bytes)}"
             stale = " (stale copy)" if volume.is_stale else ""
-            print(f"{shown_name(volume)} on {node}{size}{stale}", file=context.err)
+            print(f"{volume_display_name(volume)} on {node}{size}{stale}", file=context.err)
         _confirm(given, context, "Remove these volumes with all their data?")
         problems = 0
         for node, volume in copies:
             async for result in client.remove_storage(node, StorageRemoval(volumes=(volume.name,))):
                 problems += bool(result.problem)
                 what = f"stays: {result.problem}" if result.problem else "removed"
-                print(f"{shown_name(volume)} on {node} {what}", file=context.out)
+                print(f"{volume_display_name(volume)} on {node} {what}", file=context.out)
     return ExitCode.REFUSED if problems else ExitCode.CONVERGED
 
 

@@ -20,9 +20,9 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
     """Query the cluster, since the role may have changed after the login."""
     import re
 
-    from dray.access.authority import signed_by, valid_until_unix_s
+    from dray.access.authority import valid_until_unix_s, verify_issuer
     from dray.cli.connection import ask
-    from dray.cli.views.access import SelfView
+    from dray.cli.views.access import WhoamiView
     from dray.errors import FailedPrecondition
 
     reply = ask(context, lambda client: client.list_users())
@@ -30,7 +30,7 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
     files = settings.tls_files
     tls = None if files is None else files.read()
     authorities = re.findall(rb"-----BEGIN.*?-----END[^\n]*", tls.ca if tls else b"", re.S)
-    verified = signed_by(tls.cert, authorities) if tls else None
+    verified = verify_issuer(tls.cert, authorities) if tls else None
     name = verified.identity.name if verified and verified.identity else ""
     user = next((user for user in reply.users if user.name == name), None)
     if user is None or tls is None:
@@ -41,5 +41,5 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
         )
     cluster_id = reply.header.cluster_id or ""
     name = settings.context.name if settings.context else ""
-    context.show(SelfView(user, cluster_id, name, valid_until_unix_s(tls.cert)))
+    context.show(WhoamiView(user, cluster_id, name, valid_until_unix_s(tls.cert)))
     return ExitCode.CONVERGED

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from dray.compose import Build
 
-__all__ = ["BuildCommand", "build_command", "must_build"]
+__all__ = ["BuildCommand", "build_command", "select_builds"]
 
 _BUILDX_ONLY_KEYS: Final = (
     "additional_contexts",
@@ -144,7 +144,7 @@ def _format_secret(mount: Mapping[str, Any], secrets: Mapping[str, Any]) -> str:
     return f"id={name},src={definition.get('file') or source}"
 
 
-def in_order(builds: Sequence[Build], services: Collection[str]) -> tuple[Build, ...]:
+def order_builds(builds: Sequence[Build], services: Collection[str]) -> tuple[Build, ...]:
     """Return the builds of some services, each after the builds that it depends on."""
     by_service = {build.service: build for build in builds}
     ordered: dict[str, Build] = {}
@@ -166,7 +166,7 @@ def in_order(builds: Sequence[Build], services: Collection[str]) -> tuple[Build,
     return tuple(ordered.values())
 
 
-def must_build(
+def select_builds(
     builds: Sequence[Build],
     services: Mapping[str, Any],
     present: Container[str],

@@ -22,8 +22,8 @@ __all__ = [
     "credentials_of",
     "has_docker",
     "local_images",
-    "name_image",
     "push",
+    "tag_image",
 ]
 
 ASK_LIMIT_S: Final = 30.0
@@ -87,7 +87,7 @@ def _content_digest(inspection: dict[str, Any]) -> str:
     return f"sha256:{hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()}"
 
 
-def name_image(image_id: str, reference: str) -> None:
+def tag_image(image_id: str, reference: str) -> None:
     """Add a tag to a local image.
 
     Raises:

@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.model import ServiceSpec
 
-__all__ = ["Addresses", "astray", "host_warnings"]
+__all__ = ["Addresses", "find_dns_problems", "host_warnings"]
 
-WITHIN_S: Final = 1.0  # for all names together; slower lookups produce no warning
+LOOKUP_TIMEOUT_S: Final = 1.0  # for all names together; slower lookups produce no warning
 HOSTS_MAX: Final = 16  # names that are looked up
 
 Addresses: TypeAlias = Mapping[str, frozenset[str]]
@@ -42,10 +42,10 @@ async def host_warnings(client: Client, services: Iterable[ServiceSpec]) -> list
     resolved = await asyncio.to_thread(_resolve_all, public_hosts) if public_hosts else {}
     infos = [node.info for node in (await client.list_nodes()).nodes] if resolved else []
     machines = {info.advertise_address for info in infos if info is not None}
-    return [(hosts[host], why) for host, why in astray(resolved, machines)]
+    return [(hosts[host], why) for host, why in find_dns_problems(resolved, machines)]
 
 
-def astray(found: Addresses, machines: Collection[str]) -> Iterator[tuple[str, str]]:
+def find_dns_problems(found: Addresses, machines: Collection[str]) -> Iterator[tuple[str, str]]:
     """Yield the names that do not resolve to the cluster, each with the reason.
 
     Nodes with private addresses may be reachable under other addresses, so those are not compared.
@@ -61,7 +61,7 @@ def astray(found: Addresses, machines: Collection[str]) -> Iterator[tuple[str, s
 
 
 def _resolve_all(hosts: Iterable[str]) -> Addresses:
-    """Look names up with the host's resolver; none is waited for beyond `WITHIN_S`."""
+    """Look names up with the host's resolver; none is waited for beyond `LOOKUP_TIMEOUT_S`."""
     resolved: dict[str, frozenset[str]] = {}
 
     def look_up(host: str) -> None:
@@ -78,7 +78,7 @@ def _resolve_all(hosts: Iterable[str]) -> Addresses:
     threads = [threading.Thread(target=look_up, args=(host,), daemon=True) for host in hosts]
     for thread in threads:
         thread.start()
-    ends_at_s = time.monotonic() + WITHIN_S
+    ends_at_s = time.monotonic() + LOOKUP_TIMEOUT_S
     for thread in threads:
         thread.join(max(0.0, ends_at_s - time.monotonic()))
     return dict(resolved)

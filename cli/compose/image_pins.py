@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.compose.pin_rules import (
     Evidence,
-    Need,
     Outcome,
+    PinLookup,
     decide,
     lookups_for,
-    need_of,
+    required_lookup,
     stored_pin,
 )
 from dray.clock import Clock, SystemClock
@@ -38,7 +38,7 @@ __all__ = ["pin_images"]
 
 NODES_MAX: Final = 8  # that are asked for their local images
 REGISTRY_NODES_MAX: Final = 3  # that try a registry, one after the other
-NAMED_MAX: Final = 100  # services whose tasks are listed by name; of more, all tasks are
+SERVICE_FILTER_MAX: Final = 100  # services whose tasks are listed by name; of more, all tasks are
 ENGINE_TIMEOUT_S: Final = 5.0
 REGISTRY_TIMEOUT_S: Final = 20.0  # without a result; after half of it no further node is asked
 
@@ -70,7 +70,7 @@ async def pin_images(
     now_unix_s = (clock or SystemClock()).unix_s()
     stored = await _stored_services(client, project.name)
     needs = {
-        service.name: need_of(service, stored.get(service.name), pull, now_unix_s)
+        service.name: required_lookup(service, stored.get(service.name), pull, now_unix_s)
         for service in project.services
     }
     project = _with_pins(
@@ -80,7 +80,9 @@ async def pin_images(
             for service in project.services
         },
     )
-    unsettled = [service for service in project.services if needs[service.name] is not Need.NOTHING]
+    unsettled = [
+        service for service in project.services if needs[service.name] is not PinLookup.NOTHING
+    ]
     if not unsettled:
         return project
     cluster = _EvidenceCollector(client, project.name, credentials)
@@ -143,7 +145,7 @@ class _EvidenceCollector:
         self,
         services: Sequence[ServiceSpec],
         stored: Mapping[str, ServiceSpec],
-        needs: Mapping[str, Need],
+        needs: Mapping[str, PinLookup],
     ) -> dict[str, Evidence]:
         """Return the evidence for each service."""
         listed = (await self._client.list_nodes()).nodes
@@ -192,7 +194,7 @@ class _EvidenceCollector:
         """
         if not services:
             return {}
-        named = sorted(services) if len(services) <= NAMED_MAX else ()
+        named = sorted(services) if len(services) <= SERVICE_FILTER_MAX else ()
         images: dict[str, dict[str, str]] = {}
         for task in (await self._client.list_tasks(self._project, named)).tasks:
             image_id = task.observed.image_digest if task.observed else ""

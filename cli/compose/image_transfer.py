@@ -13,7 +13,7 @@ import dataclasses
 from collections.abc import AsyncGenerator, Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.screen.transfers import Transfers
+from dray.cli.screen.transfers import TransferDisplay
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, Unavailable
 from dray.images import is_sent, names_registry, sent_reference
@@ -26,16 +26,16 @@ if TYPE_CHECKING:
     from dray.compose import Build
     from dray.model import ProjectSpec
 
-__all__ = ["by_content", "send_images", "to_send"]
+__all__ = ["images_to_send", "send_images", "with_content_references"]
 
-AT_ONCE: Final = 4  # nodes that receive an image at the same time
-ALL_WITHIN_S: Final = 5.0  # for live nodes to reconnect to a new leader
-ONE_WITHIN_S: Final = 15.0  # for a new leader to be elected
-LOOK_AGAIN_S: Final = 0.5
-PIECE_BYTES: Final = 1_048_576
+CONCURRENT_UPLOADS_MAX: Final = 4  # nodes that receive an image at the same time
+ALL_NODES_TIMEOUT_S: Final = 5.0  # for live nodes to reconnect to a new leader
+FIRST_NODE_TIMEOUT_S: Final = 15.0  # for a new leader to be elected
+POLL_INTERVAL_S: Final = 0.5
+CHUNK_BYTES: Final = 1_048_576
 
 
-def to_send(builds: tuple[Build, ...], images: Mapping[str, LocalImage]) -> dict[str, str]:
+def images_to_send(builds: tuple[Build, ...], images: Mapping[str, LocalImage]) -> dict[str, str]:
     """Return the ids of built images that go to no registry, by their new reference.
 
     Args:
@@ -50,7 +50,7 @@ def to_send(builds: tuple[Build, ...], images: Mapping[str, LocalImage]) -> dict
     }
 
 
-def by_content(project: ProjectSpec, images: Mapping[str, LocalImage]) -> ProjectSpec:
+def with_content_references(project: ProjectSpec, images: Mapping[str, LocalImage]) -> ProjectSpec:
     """Return the project with its built images referenced by content."""
     from dray.model import PullPolicy
 
@@ -89,7 +89,7 @@ async def send_images(
         DrayError: Every upload failed, or no node is reachable.
     """
     nodes = await _reachable_nodes(client)
-    semaphore = asyncio.Semaphore(AT_ONCE)
+    semaphore = asyncio.Semaphore(CONCURRENT_UPLOADS_MAX)
     failures: list[DrayError] = []
 
     async def give(node: str, reference: str, image_id: str) -> None:
@@ -106,7 +106,7 @@ async def send_images(
             size = f"{copied_bytes / 1_000_000:.0f} MB"
             progress.say(f"{reference} sent to {node} ({size})", is_progress=True)
 
-    with Transfers(err, is_color=is_color) as progress:
+    with TransferDisplay(err, is_color=is_color) as progress:
         async with asyncio.TaskGroup() as group:
             for reference, image_id in images.items():
                 for node in nodes:
@@ -131,9 +131,11 @@ async def _reachable_nodes(client: Client) -> list[str]:
         nodes = [node.record.name for node in reply.nodes if node.condition in reachable]
         are_all_known = all(node.condition is not NodeCondition.UNKNOWN for node in reply.nodes)
         waited_s = clock.monotonic_s() - began_s
-        if (nodes and are_all_known) or waited_s >= (ALL_WITHIN_S if nodes else ONE_WITHIN_S):
+        if (nodes and are_all_known) or waited_s >= (
+            ALL_NODES_TIMEOUT_S if nodes else FIRST_NODE_TIMEOUT_S
+        ):
             break
-        await clock.sleep(LOOK_AGAIN_S)
+        await clock.sleep(POLL_INTERVAL_S)
     if not nodes:
         raise Unavailable(
             "no node can be reached to send it the images that were built",
@@ -143,7 +145,7 @@ async def _reachable_nodes(client: Client) -> list[str]:
 
 
 async def _upload_image(
-    client: Client, node: str, reference: str, image_id: str, shown: Transfers
+    client: Client, node: str, reference: str, image_id: str, shown: TransferDisplay
 ) -> int:
     """Upload an image to a node; return the bytes sent, 0 if the node has it already."""
     from dray.views import ImageIdentity
@@ -178,12 +180,12 @@ async def _docker_save(reference: str) -> AsyncGenerator[bytes, None]:
     """Yield the archive of an image of this host's engine."""
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
-        "docker", "save", reference, stdout=pipe, stderr=pipe, limit=PIECE_BYTES
+        "docker", "save", reference, stdout=pipe, stderr=pipe, limit=CHUNK_BYTES
     )
     assert process.stdout is not None
     assert process.stderr is not None
     try:
-        while piece := await process.stdout.read(PIECE_BYTES):
+        while piece := await process.stdout.read(CHUNK_BYTES):
             yield piece
         if await process.wait():
             message = (await process.stderr.read()).decode(errors="replace").strip()

@@ -7,25 +7,25 @@ import dataclasses
 from collections.abc import Collection, Iterable
 from typing import Any, cast
 
-from dray.cli.compose.build_command import build_command, must_build
+from dray.cli.compose.build_command import build_command, select_builds
 from dray.cli.compose.docker_client import (
     LocalImage,
     build,
     has_docker,
     local_images,
-    name_image,
     push,
+    tag_image,
 )
-from dray.cli.compose.image_transfer import by_content, to_send
+from dray.cli.compose.image_transfer import images_to_send, with_content_references
 from dray.cli.context import Context
 from dray.compose import Build, Loaded
 from dray.errors import FailedPrecondition, NotFound
 from dray.images import names_registry
 
-__all__ = ["built"]
+__all__ = ["build_images"]
 
 
-def built(
+def build_images(
     given: argparse.Namespace, context: Context, loaded: Loaded
 ) -> tuple[Loaded, dict[str, str]]:
     """Build and push what is asked for or missing, and name it by its content.
@@ -51,11 +51,13 @@ def built(
         local = {}  # without an engine there are none; the nodes pull what a registry has
     if not given.dry_run:
         _check_images_exist(loaded, local)
-    images = to_send(loaded.builds, local)
+    images = images_to_send(loaded.builds, local)
     if not given.dry_run:
         for reference, image_id in images.items():
-            name_image(image_id, reference)
-    return dataclasses.replace(loaded, project=by_content(loaded.project, local)), images
+            tag_image(image_id, reference)
+    return dataclasses.replace(
+        loaded, project=with_content_references(loaded.project, local)
+    ), images
 
 
 def _inspect_built_images(builds: Iterable[Build]) -> dict[str, LocalImage]:
@@ -99,7 +101,7 @@ def _build(given: argparse.Namespace, context: Context, loaded: Loaded) -> None:
     config = cast("dict[str, Any]", loaded.config)
     images = {spec.service: spec.image for spec in loaded.builds}
     present = {} if given.build else local_images(images.values())
-    for spec in must_build(loaded.builds, config["services"], present, is_forced=given.build):
+    for spec in select_builds(loaded.builds, config["services"], present, is_forced=given.build):
         platform = config["services"][spec.service].get("platform") or ""
         secrets = config.get("secrets") or {}
         command = build_command(spec, secrets, images, platform)

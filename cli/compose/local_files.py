@@ -6,8 +6,8 @@ import os
 import stat
 
 from dray.cli.compose.local_mounts import (
-    FOLDER_BYTES_MAX,
-    FOLDER_FILES_MAX,
+    DIRECTORY_BYTES_MAX,
+    DIRECTORY_FILES_MAX,
     LocalFile,
     Source,
     SourceKind,
@@ -16,7 +16,7 @@ from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.errors import DrayError
 from dray.files import DiskFiles
 
-__all__ = ["names_in", "read_source"]
+__all__ = ["list_copyable_files", "read_source"]
 
 # Files that only keep an empty directory in version control.
 _PLACEHOLDERS = frozenset({".gitkeep", ".gitignore", ".keep", ".DS_Store"})
@@ -53,7 +53,7 @@ def read_source(path: str) -> Source:
         return Source(kind, obstacle=f"cannot be read: {error.strerror}")
 
 
-def names_in(directory: str) -> tuple[str, ...] | None:
+def list_copyable_files(directory: str) -> tuple[str, ...] | None:
     """Return the relative paths of all files below a directory; None if it cannot be copied."""
     try:
         return _list_files(directory)
@@ -83,8 +83,8 @@ def _read_directory(directory: str) -> dict[str, LocalFile]:
         except _NotCopyable as error:
             raise _NotCopyable(f"contains {name}, which {error}") from None
         size_bytes += len(files[name].content)
-        if size_bytes > FOLDER_BYTES_MAX:
-            raise _NotCopyable(f"is larger than {FOLDER_BYTES_MAX // 1_000_000} MB")
+        if size_bytes > DIRECTORY_BYTES_MAX:
+            raise _NotCopyable(f"is larger than {DIRECTORY_BYTES_MAX // 1_000_000} MB")
     return files
 
 
@@ -111,6 +111,6 @@ def _list_files(directory: str) -> tuple[str, ...]:
                     raise _NotCopyable(f"contains {name}, a link that leads to no file inside it")
                 else:
                     raise _NotCopyable(f"contains {name}, a socket, a pipe or a device")
-                if len(names) > FOLDER_FILES_MAX:
-                    raise _NotCopyable(f"has more than {FOLDER_FILES_MAX} files")
+                if len(names) > DIRECTORY_FILES_MAX:
+                    raise _NotCopyable(f"has more than {DIRECTORY_FILES_MAX} files")
     return tuple(sorted(names))

@@ -32,8 +32,8 @@ from dray.model import (
 )
 
 __all__ = [
-    "FOLDER_BYTES_MAX",
-    "FOLDER_FILES_MAX",
+    "DIRECTORY_BYTES_MAX",
+    "DIRECTORY_FILES_MAX",
     "LocalFile",
     "LocalFiles",
     "Source",
@@ -41,8 +41,8 @@ __all__ = [
     "with_copies",
 ]
 
-FOLDER_FILES_MAX: Final = 100  # that are copied of one mounted directory
-FOLDER_BYTES_MAX: Final = 1_000_000  # of all of them
+DIRECTORY_FILES_MAX: Final = 100  # that are copied of one mounted directory
+DIRECTORY_BYTES_MAX: Final = 1_000_000  # of all of them
 
 
 @dataclass(frozen=True, slots=True)

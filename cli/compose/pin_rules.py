@@ -10,10 +10,18 @@ from dray.images import is_digest, is_sent, names_registry, short_digests
 from dray.model import ImagePin, PullPolicy, ServiceSpec
 from dray.views import ImageInfo
 
-__all__ = ["Evidence", "Need", "Outcome", "decide", "lookups_for", "need_of", "stored_pin"]
+__all__ = [
+    "Evidence",
+    "Outcome",
+    "PinLookup",
+    "decide",
+    "lookups_for",
+    "required_lookup",
+    "stored_pin",
+]
 
 
-class Need(enum.Enum):
+class PinLookup(enum.Enum):
     """The kind of lookup that a service's image needs."""
 
     NOTHING = 1
@@ -68,7 +76,9 @@ def _has_same_tag(service: ServiceSpec, stored: ServiceSpec | None) -> bool:
     return stored is not None and stored.task.container.image.reference == reference
 
 
-def need_of(service: ServiceSpec, stored: ServiceSpec | None, pull: str, now_unix_s: float) -> Need:
+def required_lookup(
+    service: ServiceSpec, stored: ServiceSpec | None, pull: str, now_unix_s: float
+) -> PinLookup:
     """Return the kind of lookup that a service's image needs.
 
     Args:
@@ -79,30 +89,30 @@ def need_of(service: ServiceSpec, stored: ServiceSpec | None, pull: str, now_uni
     """
     image = service.task.container.image
     if not service.takes_pin or is_sent(image.reference):
-        return Need.NOTHING
+        return PinLookup.NOTHING
     is_same, pin = _has_same_tag(service, stored), stored_pin(service, stored)
     if "@" in image.reference:
-        return Need.FIRST if pin is None else Need.NOTHING
+        return PinLookup.FIRST if pin is None else PinLookup.NOTHING
     if pull == "always":
-        return Need.NEWEST
+        return PinLookup.NEWEST
     if not is_same:
-        return Need.FIRST
+        return PinLookup.FIRST
     if pin is None:
-        return Need.ADOPT
+        return PinLookup.ADOPT
     is_old = now_unix_s - pin.resolved_unix_s > image.pull_refresh_after_s
     is_due = image.pull_policy is PullPolicy.ALWAYS or (
         image.pull_policy is PullPolicy.REFRESH and is_old
     )
-    return Need.NEWEST if is_due and not pull else Need.NOTHING
+    return PinLookup.NEWEST if is_due and not pull else PinLookup.NOTHING
 
 
-def lookups_for(service: ServiceSpec, need: Need, evidence: Evidence) -> list[str]:
+def lookups_for(service: ServiceSpec, need: PinLookup, evidence: Evidence) -> list[str]:
     """Return the references whose registry has to be asked."""
     reference = service.task.container.image.reference
     if "@" in reference:
         return [reference]
-    present = _in_use(evidence) if need is Need.ADOPT else ()
-    if not present and need is not Need.NEWEST and _is_everywhere(service, evidence):
+    present = _in_use(evidence) if need is PinLookup.ADOPT else ()
+    if not present and need is not PinLookup.NEWEST and _is_everywhere(service, evidence):
         present = evidence.on_nodes
         if any(image.digests for image in present):
             return [reference, *_by_digest(reference, present)]
@@ -112,20 +122,20 @@ def lookups_for(service: ServiceSpec, need: Need, evidence: Evidence) -> list[st
 def decide(
     service: ServiceSpec,
     stored: ServiceSpec | None,
-    need: Need,
+    need: PinLookup,
     evidence: Evidence,
     now_unix_s: float,
 ) -> Outcome:
-    """Return the pin of a service; see `need_of` for the arguments."""
+    """Return the pin of a service; see `required_lookup` for the arguments."""
     reference = service.task.container.image.reference
     newest = _digest(reference, evidence)
     if "@" in reference:  # it is one image anyway
         is_confirmed = newest == reference.partition("@")[2]
         return Outcome(ImagePin(newest, now_unix_s, is_adopted=True) if is_confirmed else None)
-    if need is Need.ADOPT and (in_use := _in_use(evidence)):
+    if need is PinLookup.ADOPT and (in_use := _in_use(evidence)):
         return _adopt(service, in_use, evidence, now_unix_s)
     is_same, pin = _has_same_tag(service, stored), stored_pin(service, stored)
-    if need is not Need.NEWEST and _is_local_build(service, evidence):
+    if need is not PinLookup.NEWEST and _is_local_build(service, evidence):
         return _unpinned(reference, evidence, "the nodes' image is not known to its registry")
     if not newest:
         problem = _problem(reference, evidence)
@@ -133,7 +143,7 @@ def decide(
             return Outcome(pin, f"cannot check for a newer {reference}: {problem}", True)
         outcome = _unpinned(reference, evidence, problem)
         is_pulled = bool(outcome.warning) and not _is_on_nodes_only(evidence)
-        return Outcome(None, outcome.warning, is_pull_failed=need is Need.NEWEST and is_pulled)
+        return Outcome(None, outcome.warning, is_pull_failed=need is PinLookup.NEWEST and is_pulled)
     if pin is not None:
         return Outcome(pin if pin.digest == newest else ImagePin(newest, now_unix_s))
     is_in_use = is_same and all(newest in image.digests for image in _in_use(evidence))

@@ -13,7 +13,7 @@ from collections.abc import Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from dray.cli.screen.transfers import Transfers
+from dray.cli.screen.transfers import TransferDisplay
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.images import is_sent, registry_of, short_digests
 from dray.model import GLOBAL_KINDS, PullPolicy
@@ -24,12 +24,14 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.model import ProjectSpec, ServiceSpec
 
-__all__ = ["fetch_first"]
+__all__ = ["prepull_images"]
 
 _T = TypeVar("_T")
 
-AT_ONCE: Final = 4  # images at the same time, and nodes that fetch one of them
-NAMED_MAX: Final = 100  # services whose tasks are asked for by name; of more, all tasks are
+CONCURRENT_PULLS_MAX: Final = 4  # images at the same time, and nodes that fetch one of them
+SERVICE_FILTER_MAX: Final = (
+    100  # services whose tasks are asked for by name; of more, all tasks are
+)
 ALL_WITHIN_S: Final = 1_800.0  # after that, the rollout starts without waiting for the images
 
 _RUNNING_STATES: Final = (SlotState.RUNNING, SlotState.UNHEALTHY)
@@ -49,7 +51,7 @@ class _PendingPull:
         return self.image.reference.partition("@")[0]
 
 
-async def fetch_first(
+async def prepull_images(
     client: Client,
     context: Context,
     project: ProjectSpec,
@@ -69,16 +71,16 @@ async def fetch_first(
     wanted = await _pending(client, project, credentials)
     if not wanted:
         return
-    semaphore = asyncio.Semaphore(AT_ONCE)
+    semaphore = asyncio.Semaphore(CONCURRENT_PULLS_MAX)
 
     async def fetch(each: _PendingPull) -> None:
         async with semaphore:
-            for first in range(0, len(each.nodes), AT_ONCE):
-                nodes = each.nodes[first : first + AT_ONCE]
+            for first in range(0, len(each.nodes), CONCURRENT_PULLS_MAX):
+                nodes = each.nodes[first : first + CONCURRENT_PULLS_MAX]
                 if not await _PullBatch(client, progress, project.name, each, nodes).fetch():
                     return  # the other nodes would fail the same way
 
-    with Transfers(context.err, is_color=context.settings.is_color) as progress:
+    with TransferDisplay(context.err, is_color=context.settings.is_color) as progress:
         try:
             async with asyncio.timeout(ALL_WITHIN_S):
                 await _gather_or_cancel(fetch(pull) for pull in wanted)
@@ -105,7 +107,7 @@ async def _pending(
         return []
     services: dict[tuple[str, str], str] = {}
     nodes: dict[tuple[str, str], set[str]] = {}
-    named = sorted(changed) if len(changed) <= NAMED_MAX else ()
+    named = sorted(changed) if len(changed) <= SERVICE_FILTER_MAX else ()
     for task in (await client.list_tasks(project.name, named)).tasks:
         if task.state in _RUNNING_STATES and task.node_name and task.slot.service in changed:
             image = changed[task.slot.service]
@@ -140,7 +142,7 @@ class _PullBatch:
     def __init__(
         self,
         client: Client,
-        shown: Transfers,
+        shown: TransferDisplay,
         project: str,
         wanted: _PendingPull,
         nodes: tuple[str, ...],

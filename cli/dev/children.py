@@ -17,18 +17,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from dray.cli.dev.work import Patience
-from dray.cli.processes import end_process, last_lines, start_process
+from dray.cli.dev.idle_timeout import IdleTimeout
+from dray.cli.processes import last_lines, start_process, stop_process
 from dray.errors import FailedPrecondition
 from dray.retry import Backoff
 
-__all__ = ["Child", "Children"]
+__all__ = ["Child", "ChildSupervisor"]
 
-LOOK_AGAIN_S: Final = 0.05
-TELL_EVERY_S: Final = 20.0  # between "still starting" messages
-ENDS_MAX: Final = 5  # this many exits within `ENDS_WINDOW_S` are fatal
-ENDS_WINDOW_S: Final = 60.0
-STOP_LIMIT_S: Final = 20.0  # from a child's SIGTERM to its SIGKILL
+POLL_INTERVAL_S: Final = 0.05
+PROGRESS_INTERVAL_S: Final = 20.0  # between "still starting" messages
+EXITS_MAX: Final = 5  # this many exits within `EXITS_WINDOW_S` are fatal
+EXITS_WINDOW_S: Final = 60.0
+STOP_TIMEOUT_S: Final = 20.0  # from a child's SIGTERM to its SIGKILL
 RESTART: Final = Backoff(first_s=0.5, max_s=10.0)
 
 
@@ -46,7 +46,7 @@ class Child:
     name: str
     command: tuple[str, ...]
     is_ready: Callable[[], Awaitable[bool]]
-    ready_limit_s: float = 30.0
+    ready_timeout_s: float = 30.0
 
 
 @dataclass(slots=True)
@@ -55,7 +55,7 @@ class _RunningChild:
     process: asyncio.subprocess.Process
 
 
-class Children:
+class ChildSupervisor:
     """The children of one `dray dev`, in the order of their start."""
 
     def __init__(
@@ -109,23 +109,24 @@ class Children:
             raise errors.exceptions[0] from None
 
     async def stop(self) -> None:
-        """Stop all children in reverse order; each gets `STOP_LIMIT_S` to exit cleanly."""
+        """Stop all children in reverse order; each gets `STOP_TIMEOUT_S` to exit cleanly."""
         while self._running:
             running = self._running.pop()
-            if not await end_process(running.process, STOP_LIMIT_S):
+            if not await stop_process(running.process, STOP_TIMEOUT_S):
                 self._report(
-                    f"{running.child.name} did not stop within {STOP_LIMIT_S:.0f} s, and was killed"
+                    f"{running.child.name} did not stop within {STOP_TIMEOUT_S:.0f} s, "
+                    "and was killed"
                 )
 
     async def _supervise(self, running: _RunningChild) -> None:
-        exit_times: deque[float] = deque(maxlen=ENDS_MAX)
+        exit_times: deque[float] = deque(maxlen=EXITS_MAX)
         while True:
             status = await running.process.wait()
             now_s = time.monotonic()
             exit_times.append(now_s)
-            if len(exit_times) == ENDS_MAX and now_s - exit_times[0] < ENDS_WINDOW_S:
-                raise await self._failure(running.child, f"stopped {ENDS_MAX} times in a minute")
-            recent = sum(now_s - end_s < ENDS_WINDOW_S for end_s in exit_times)
+            if len(exit_times) == EXITS_MAX and now_s - exit_times[0] < EXITS_WINDOW_S:
+                raise await self._failure(running.child, f"stopped {EXITS_MAX} times in a minute")
+            recent = sum(now_s - end_s < EXITS_WINDOW_S for end_s in exit_times)
             self._report(f"{running.child.name} ended with status {status} and is started again")
             await asyncio.sleep(self._restart.delay_s(recent, self._rng))
             running.process = await self._spawn(running.child)
@@ -134,26 +135,26 @@ class Children:
     async def _spawn(self, child: Child) -> asyncio.subprocess.Process:
         return await start_process(child.name, child.command, self.log_of(child.name))
 
-    def patience(self, limit_s: float, *others: int) -> Patience:
+    def patience(self, limit_s: float, *others: int) -> IdleTimeout:
         """Return an idle timeout that watches the children and any other given process ids."""
-        return Patience(
+        return IdleTimeout(
             limit_s, lambda: (*(running.process.pid for running in self._running), *others)
         )
 
     async def _wait_until_ready(self, running: _RunningChild) -> None:
         child = running.child
-        idle_timeout = self.patience(child.ready_limit_s)
-        report_at_s = TELL_EVERY_S
+        idle_timeout = self.patience(child.ready_timeout_s)
+        report_at_s = PROGRESS_INTERVAL_S
         while not await child.is_ready():
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_AGAIN_S):
+                async with asyncio.timeout(POLL_INTERVAL_S):
                     status = await running.process.wait()
                     raise await self._failure(child, f"ended with status {status}")
             if await idle_timeout.is_over():
-                what = f"is still not ready after {child.ready_limit_s:.0f} s"
+                what = f"is still not ready after {child.ready_timeout_s:.0f} s"
                 raise await self._failure(child, what)
             if idle_timeout.waits.passed_s >= report_at_s:
-                report_at_s += TELL_EVERY_S
+                report_at_s += PROGRESS_INTERVAL_S
                 await self._report_progress(child, idle_timeout.waits.passed_s)
 
     async def _report_progress(self, child: Child, passed_s: float) -> None:

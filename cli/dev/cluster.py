@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from dray.addresses import HostPort
-from dray.cli.dev.children import STOP_LIMIT_S, Child, Children
+from dray.cli.dev.children import STOP_TIMEOUT_S, Child, ChildSupervisor
 from dray.cli.processes import DRAY, take_lock
 from dray.client import Client, ClientLimits
 from dray.errors import DrayError, FailedPrecondition
@@ -25,12 +25,14 @@ from dray.ports import API_PORT, GOSSIP_PORT
 __all__ = ["DevCluster", "DevSettings"]
 
 HOST: Final = "127.0.0.1"
-CONNECT_LIMIT_S: Final = 1.0
-PORT_LOOK_S: Final = 0.1
-INIT_LIMIT_S: Final = 30.0
+CONNECT_TIMEOUT_S: Final = 1.0
+POLL_INTERVAL_S: Final = 0.1
+INIT_TIMEOUT_S: Final = 30.0
 ETCD_QUOTA_BYTES: Final = 2 * 1024**3
-ASKED_S: Final = 2.0  # for one call to a starting scheduler
-_LIMITS: Final = ClientLimits(call_s=ASKED_S, attempt_s=ASKED_S, unreachable_s=ASKED_S)
+CALL_TIMEOUT_S: Final = 2.0  # for one call to a starting scheduler
+_LIMITS: Final = ClientLimits(
+    call_s=CALL_TIMEOUT_S, attempt_s=CALL_TIMEOUT_S, unreachable_s=CALL_TIMEOUT_S
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +78,7 @@ class DevCluster:
         self._logs = settings.data / "log"
 
     @contextlib.asynccontextmanager
-    async def up(self) -> AsyncIterator[Children]:
+    async def up(self) -> AsyncIterator[ChildSupervisor]:
         """Start all processes in order, and stop them when the block exits.
 
         Containers keep running: the node daemon leaves them, and the next one adopts them.
@@ -86,7 +88,7 @@ class DevCluster:
                 says what and why. Nothing runs any more.
         """
         lock = await asyncio.to_thread(self._prepare)
-        children = Children(self._logs, self._report, random.Random())
+        children = ChildSupervisor(self._logs, self._report, random.Random())
         try:
             await self._wait_for_free_ports()
             for child in (self._etcd(), self._scheduler(), self._node()):
@@ -120,16 +122,16 @@ class DevCluster:
         settings = self._settings
         ports = (settings.etcd_port, settings.etcd_port + 1, settings.api_port)
         for port in (*ports, settings.metrics_port, settings.metrics_port + 1):
-            for _ in range(round(STOP_LIMIT_S / PORT_LOOK_S)):
+            for _ in range(round(STOP_TIMEOUT_S / POLL_INTERVAL_S)):
                 if not await _port_probe(port)():
                     break
-                await asyncio.sleep(PORT_LOOK_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
             else:
                 raise FailedPrecondition(
                     f"port {port} of this machine is in use", hint="is another `dray dev` running?"
                 )
 
-    async def _init(self, children: Children) -> None:
+    async def _init(self, children: ChildSupervisor) -> None:
         """Run `dray init`, which does nothing if an earlier run created the cluster."""
         command = (*DRAY, "init", "--if-absent", "--etcd", self._settings.etcd_url)
         process = await asyncio.create_subprocess_exec(
@@ -138,14 +140,14 @@ class DevCluster:
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
         )
-        idle_timeout = children.patience(INIT_LIMIT_S, process.pid)
+        idle_timeout = children.patience(INIT_TIMEOUT_S, process.pid)
         finished = asyncio.create_task(process.communicate())
-        while not (await asyncio.wait({finished}, timeout=PORT_LOOK_S))[0]:
+        while not (await asyncio.wait({finished}, timeout=POLL_INTERVAL_S))[0]:
             if await idle_timeout.is_over():
                 process.kill()
                 await finished
                 raise FailedPrecondition(
-                    f"`dray init` could not reach etcd for {INIT_LIMIT_S:.0f} s"
+                    f"`dray init` could not reach etcd for {INIT_TIMEOUT_S:.0f} s"
                 )
         output, _ = await finished
         if process.returncode:
@@ -218,7 +220,7 @@ def _lock(data: Path) -> int:
 def _port_probe(port: int) -> Callable[[], Awaitable[bool]]:
     async def is_ready() -> bool:
         try:
-            async with asyncio.timeout(CONNECT_LIMIT_S):
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 _, writer = await asyncio.open_connection(HOST, port)
         except (OSError, TimeoutError):
             return False

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final, Protocol, TypeVar
 
 from dray.addresses import HostPort
-from dray.cli.connection import again, connected
+from dray.cli.connection import connected, refresh_context
 from dray.cli.context import Context
 from dray.cli.docker_api.core.answers.cluster_objects import StoredProject
 from dray.cli.docker_api.core.names import ProjectNames
@@ -59,7 +59,7 @@ class Cluster:
         context: Context,
         clock: Clock,
         for_task: TaskId | None = None,
-        renewed: Callable[[Context, HostPort], Context] = again,
+        renewed: Callable[[Context, HostPort], Context] = refresh_context,
     ) -> None:
         """Connect on first use.
 
@@ -197,7 +197,7 @@ class Cluster:
             self._revisions[key] = reply.service.record
         return self._revisions[key]
 
-    def remembered(self, tasks: Sequence[Task]) -> list[Task]:
+    def with_last_reports(self, tasks: Sequence[Task]) -> list[Task]:
         """Return the tasks, filling in the last known report where the current one is missing.
 
         After an election the nodes need a moment to reconnect. A load balancer that uses this API

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import h11
 
-from dray.cli.docker_api.incoming import HEAD_BYTES_MAX, PIECE_BYTES, Incoming
+from dray.cli.docker_api.incoming import CHUNK_BYTES, HEAD_BYTES_MAX, IncomingRequest
 from dray.errors import InvalidRequest, PeerMisbehaved, Unavailable
 
 __all__ = ["Engine", "EngineReply"]
@@ -42,7 +42,7 @@ class EngineReply:
 class _ResponseTracker:
     """Parses a proxied response to find where it ends."""
 
-    def __init__(self, request: Incoming) -> None:
+    def __init__(self, request: IncomingRequest) -> None:
         self.is_over = False
         self.is_tunnel = asyncio.Event()  # raw bytes both ways until one side closes
         self._has_body = request.method != "HEAD"
@@ -58,7 +58,7 @@ class _ResponseTracker:
             self._parser.send(h11.EndOfMessage())
 
     @property
-    def may_go_on(self) -> bool:
+    def can_keep_alive(self) -> bool:
         """Whether the connection can have another request."""
         return self.is_over and self._parser.their_state is h11.DONE
 
@@ -119,8 +119,8 @@ class Engine:
 
     # --- pass through ---
 
-    async def pass_on(
-        self, request: Incoming, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    async def proxy_request(
+        self, request: IncomingRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> bool:
         """Proxy a request and its response byte for byte, including hijacked connections.
 
@@ -137,7 +137,7 @@ class Engine:
             _forward_request(request, reader, to_engine, tracker.is_tunnel)
         )
         try:
-            while not tracker.is_over and (data := await from_engine.read(PIECE_BYTES)):
+            while not tracker.is_over and (data := await from_engine.read(CHUNK_BYTES)):
                 writer.write(data)
                 await writer.drain()
                 tracker.take(data)
@@ -147,7 +147,7 @@ class Engine:
             to_engine.close()
         with contextlib.suppress(asyncio.CancelledError, OSError):
             sending.result()
-        return tracker.may_go_on and request.is_whole
+        return tracker.can_keep_alive and request.is_whole
 
     # --- ask ---
 
@@ -237,7 +237,7 @@ def _error_message(body: bytes) -> str:
 
 async def _next_event(parser: h11.Connection, reader: asyncio.StreamReader) -> object:
     while (event := parser.next_event()) is h11.NEED_DATA:
-        parser.receive_data(await reader.read(PIECE_BYTES))
+        parser.receive_data(await reader.read(CHUNK_BYTES))
     return event
 
 
@@ -249,7 +249,7 @@ async def _body_chunks(
 
 
 async def _forward_request(
-    request: Incoming,
+    request: IncomingRequest,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     is_tunnel: asyncio.Event,
@@ -264,7 +264,7 @@ async def _forward_request(
         await writer.drain()
         if request.is_whole:
             break
-        if not (data := await reader.read(PIECE_BYTES)):
+        if not (data := await reader.read(CHUNK_BYTES)):
             writer.write_eof()
             return
         try:
@@ -276,7 +276,7 @@ async def _forward_request(
     while not is_tunnel.is_set():
         if request.behind:
             await is_tunnel.wait()  # until then it may be the next request
-        elif data := await reader.read(PIECE_BYTES):
+        elif data := await reader.read(CHUNK_BYTES):
             request.behind = data
         else:
             writer.write_eof()
@@ -285,6 +285,6 @@ async def _forward_request(
     while True:
         writer.write(data)
         await writer.drain()
-        if not (data := await reader.read(PIECE_BYTES)):
+        if not (data := await reader.read(CHUNK_BYTES)):
             break
     writer.write_eof()

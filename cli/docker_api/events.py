@@ -12,14 +12,14 @@ from typing import Any, Final, TypeAlias
 from dray.cli.docker_api.cluster import Cluster
 from dray.cli.docker_api.core.answers.swarm_events import (
     event_message,
-    is_engine_wanted,
-    is_swarm_wanted,
-    is_wanted,
+    matches_filters,
+    wants_engine_events,
+    wants_swarm_events,
 )
 from dray.cli.docker_api.core.entries import Filters, parse_filters
-from dray.cli.docker_api.core.routes import Target
+from dray.cli.docker_api.core.routes import Route
 from dray.cli.docker_api.engine import Engine
-from dray.cli.docker_api.replies import Answer, Stream
+from dray.cli.docker_api.replies import HandlerResult, Stream
 from dray.clock import Clock
 from dray.errors import DrayError
 from dray.model import Event
@@ -68,10 +68,10 @@ class Events:
         self._engine = engine
         self._clock = clock
 
-    async def stream(self, target: Target) -> Answer:
+    async def stream(self, target: Route) -> HandlerResult:
         """Stream events; return None to let the engine serve a request for local events only."""
         filters = parse_filters(target.value("filters"))
-        if not is_swarm_wanted(filters):
+        if not wants_swarm_events(filters):
             return None
         period = _TimeRange(target.unix_s("since"), target.unix_s("until"))
         kind = "jsonl" if target.version >= (1, 52) else "json"
@@ -87,7 +87,7 @@ class Events:
         """
         queue: _Queue = asyncio.Queue(_QUEUE_SIZE)
         sources = []
-        if is_engine_wanted(filters):
+        if wants_engine_events(filters):
             with contextlib.suppress(DrayError):  # without an engine the cluster's events go on
                 await self._engine.ask("GET", "/_ping")
                 sources.append(self._pump_engine_events(uri, queue))
@@ -141,7 +141,7 @@ class Events:
                             if is_duplicate or not period.has(event, is_new=cursor.is_new):
                                 continue
                             message = event_message(event, ids)
-                            if message is not None and is_wanted(message, filters):
+                            if message is not None and matches_filters(message, filters):
                                 await queue.put(json.dumps(message).encode() + b"\n")
                         cursor.is_new |= reply.is_complete
                         if cursor.is_new and left_s == 0:

@@ -9,14 +9,14 @@ import h11
 
 from dray.errors import InvalidRequest
 
-__all__ = ["HEAD_BYTES_MAX", "PIECE_BYTES", "Incoming"]
+__all__ = ["CHUNK_BYTES", "HEAD_BYTES_MAX", "IncomingRequest"]
 
-PIECE_BYTES: Final = 65_536  # per read, so that a slow reader applies backpressure
+CHUNK_BYTES: Final = 65_536  # per read, so that a slow reader applies backpressure
 HEAD_BYTES_MAX: Final = 1_048_576  # as the engine's; `docker build` sends all credentials in it
 _BODY_BYTES_MAX: Final = 16_777_216  # of a request that the cluster serves
 
 
-class Incoming:
+class IncomingRequest:
     """One HTTP request from a client.
 
     Attributes:
@@ -49,12 +49,12 @@ class Incoming:
             h11.RemoteProtocolError: It is not valid HTTP/1.1.
         """
         incoming = cls()
-        data = begun or await reader.read(PIECE_BYTES)
+        data = begun or await reader.read(CHUNK_BYTES)
         while data:
             incoming.feed(data)
             if incoming.method:
                 return incoming
-            data = await reader.read(PIECE_BYTES)
+            data = await reader.read(CHUNK_BYTES)
         return None
 
     def feed(self, data: bytes) -> None:
@@ -107,7 +107,7 @@ class Incoming:
         while not self.is_whole:
             if len(self._body) > _BODY_BYTES_MAX:
                 raise InvalidRequest(f"the request body is larger than {_BODY_BYTES_MAX} bytes")
-            data = await reader.read(PIECE_BYTES)
+            data = await reader.read(CHUNK_BYTES)
             if not data:
                 raise ConnectionError("the request is incomplete")
             self.feed(data)

@@ -10,11 +10,11 @@ from pathlib import Path
 
 from dray.errors import FailedPrecondition
 
-__all__ = ["inherited", "listening"]
+__all__ = ["inherit_sockets", "listen_on_unix_socket"]
 
 
 @contextlib.contextmanager
-def listening(path: Path) -> Iterator[socket.socket]:
+def listen_on_unix_socket(path: Path) -> Iterator[socket.socket]:
     """Listen on an owner-only socket, and remove its file when the block exits.
 
     Raises:
@@ -41,7 +41,7 @@ def listening(path: Path) -> Iterator[socket.socket]:
             path.unlink(missing_ok=True)
 
 
-def inherited(numbers: Sequence[int]) -> list[socket.socket]:
+def inherit_sockets(numbers: Sequence[int]) -> list[socket.socket]:
     """Return sockets that another process has opened, listens on, and keeps open.
 
     Raises:

@@ -9,9 +9,9 @@ from typing import Final
 from dray.cli.docker_api.cluster import Cluster
 from dray.cli.docker_api.core.answers.log_frames import SYSTEM_ERROR, LogFormat, frame, log_line
 from dray.cli.docker_api.core.names import service_id
-from dray.cli.docker_api.core.routes import Target
-from dray.cli.docker_api.reads import Reads
-from dray.cli.docker_api.replies import Answer, Stream
+from dray.cli.docker_api.core.routes import Route
+from dray.cli.docker_api.reads import ReadHandlers
+from dray.cli.docker_api.replies import HandlerResult, Stream
 from dray.client import Client
 from dray.clock import Clock
 from dray.errors import DrayError, InvalidRequest, Unavailable
@@ -28,13 +28,13 @@ _TAIL_MAX: Final = 100_000
 class Logs:
     """The handlers of the log endpoints."""
 
-    def __init__(self, cluster: Cluster, reads: Reads, clock: Clock) -> None:
+    def __init__(self, cluster: Cluster, reads: ReadHandlers, clock: Clock) -> None:
         """Read from the cluster; `reads` finds what is named."""
         self._cluster = cluster
         self._reads = reads
         self._clock = clock
 
-    async def of_service(self, target: Target) -> Answer:
+    async def service_logs(self, target: Route) -> HandlerResult:
         """Stream the lines of a service."""
         async with self._cluster.client() as client:
             service = await self._reads.find_service(client, target.name)
@@ -42,7 +42,7 @@ class Logs:
             target, _parse_query(target, service), _LineEncoder(_parse_format(target, service))
         )
 
-    async def of_task(self, target: Target) -> Answer:
+    async def task_logs(self, target: Route) -> HandlerResult:
         """Stream the lines of one task."""
         async with self._cluster.client() as client:
             task, service = await self._reads.find_task(client, target.name)
@@ -53,7 +53,7 @@ class Logs:
             target, query, _LineEncoder(_parse_format(target, service), task.task_id)
         )
 
-    def _stream(self, target: Target, query: LogQuery, lines: _LineEncoder) -> Stream:
+    def _stream(self, target: Route, query: LogQuery, lines: _LineEncoder) -> Stream:
         kind = "multiplexed" if target.version >= (1, 42) and not lines.how.is_raw else "raw"
         return Stream(self._stream_frames(query, lines), f"application/vnd.docker.{kind}-stream")
 
@@ -119,7 +119,7 @@ class _LineEncoder:
         )
 
 
-def _parse_format(target: Target, service: Service) -> LogFormat:
+def _parse_format(target: Route, service: Service) -> LogFormat:
     """Return the request's format options.
 
     Raises:
@@ -138,7 +138,7 @@ def _parse_format(target: Target, service: Service) -> LogFormat:
 
 
 def _parse_query(
-    target: Target, service: Service, slots: tuple[int, ...] = (), *, has_ended: bool = False
+    target: Route, service: Service, slots: tuple[int, ...] = (), *, has_ended: bool = False
 ) -> LogQuery:
     """Build the log query from the request's parameters."""
     tail = target.value("tail")

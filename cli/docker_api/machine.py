@@ -22,16 +22,16 @@ from dray.cli.context import Context
 from dray.cli.daemons import load_part
 from dray.cli.docker_api.cluster import Cluster
 from dray.cli.docker_api.engine import Engine
-from dray.cli.docker_api.peers import Peers
+from dray.cli.docker_api.peers import PeerResolver
 from dray.cli.docker_api.serving import DockerApi, refuse
 from dray.cli.settings import DEFAULT_HOSTS, CliSettings
 from dray.clock import Clock
 from dray.errors import DrayError
 from dray.names import TaskId
 
-__all__ = ["IDLE_S", "Machine", "MachineApi"]
+__all__ = ["IDLE_TIMEOUT_S", "Machine", "NodeDockerApi"]
 
-IDLE_S: Final = 300.0  # without a connection; the server then exits to free its memory
+IDLE_TIMEOUT_S: Final = 300.0  # without a connection; the server then exits to free its memory
 _POLL_INTERVAL_S: Final = 5.0
 _APIS_MAX: Final = 100  # cached per caller; beyond this, idle ones are evicted
 
@@ -46,7 +46,9 @@ class Machine:
             context: The command's context, which is root's.
             found: The daemon's settings.
         """
-        self._disk: Any = load_part("dray.node.agent.disk.data_folder", "node").Disk(found.data_dir)
+        self._disk: Any = load_part("dray.node.agent.disk.data_directory", "node").Disk(
+            found.data_dir
+        )
         files = found.tls_files
         self._context = context
         self._node_settings = replace(
@@ -83,7 +85,7 @@ class Machine:
         return replace(self._context, settings=replace(self._node_settings, hosts=hosts))
 
 
-class MachineApi:
+class NodeDockerApi:
     """The Docker API server on the sockets of one node."""
 
     def __init__(
@@ -99,13 +101,13 @@ class MachineApi:
         self._access = access
         self._engine = engine
         self._clock = clock
-        self._peers = Peers(engine)
+        self._peers = PeerResolver(engine)
         self._apis: dict[object, tuple[Cluster, DockerApi]] = {}
         self._connections = 0
         self._last_active_s = clock.monotonic_s()
 
     async def serve(self, listeners: Sequence[socket.socket]) -> None:
-        """Serve until there has been no connection for `IDLE_S`.
+        """Serve until there has been no connection for `IDLE_TIMEOUT_S`.
 
         Args:
             listeners: The first is read-write, the others are read-only. Another process keeps them
@@ -116,7 +118,10 @@ class MachineApi:
             for number, listener in enumerate(listeners)
         ]
         try:
-            while self._connections or self._clock.monotonic_s() - self._last_active_s < IDLE_S:
+            while (
+                self._connections
+                or self._clock.monotonic_s() - self._last_active_s < IDLE_TIMEOUT_S
+            ):
                 await self._clock.sleep(_POLL_INTERVAL_S)
         finally:
             for server in servers:

@@ -13,7 +13,7 @@ from dray.cli.docker_api.engine import Engine
 from dray.errors import DrayError, PermissionDenied
 from dray.names import TaskId, is_id
 
-__all__ = ["Peers", "containers_in"]
+__all__ = ["PeerResolver", "containers_in"]
 
 _CONTAINER_ID: Final = re.compile(r"[0-9a-f]{64}")
 _TASK_LABEL: Final = "dray.task-id"
@@ -32,7 +32,7 @@ def containers_in(groups: str) -> list[str]:
     return list(dict.fromkeys(reversed(_CONTAINER_ID.findall(groups))))
 
 
-class Peers:
+class PeerResolver:
     """Maps socket connections to tasks.
 
     The kernel reports the peer's process id and cgroup, and a container's cgroup path contains its

@@ -16,14 +16,14 @@ from dray.cli.docker_api.core.answers.tasks import (
     TaskContext,
     task_entry,
     task_id,
-    with_last_resort,
+    with_unreachable_fallback,
 )
 from dray.cli.docker_api.core.entries import Entry, find, parse_filters, select
 from dray.cli.docker_api.core.names import ProjectNames, service_id, service_name
-from dray.cli.docker_api.core.routes import Target
+from dray.cli.docker_api.core.routes import Route
 from dray.cli.docker_api.core.values import Json
 from dray.cli.docker_api.engine import Engine
-from dray.cli.docker_api.replies import Answer, Reply, json_reply
+from dray.cli.docker_api.replies import HandlerResult, Reply, json_reply
 from dray.client import Client
 from dray.clock import Clock
 from dray.errors import DrayError, NotFound, PermissionDenied, Unavailable, Unimplemented
@@ -32,7 +32,7 @@ from dray.names import DOCKER_NETWORK, TaskId, dns_label, is_id
 from dray.revisions import revert_target
 from dray.views import Node, Service, Task
 
-__all__ = ["Reads"]
+__all__ = ["ReadHandlers"]
 
 _PER_SERVICE_QUERIES_MAX: Final = (
     8  # services whose tasks are listed one by one; more: all tasks at once
@@ -42,7 +42,7 @@ _NETWORKS_TIMEOUT_S: Final = 5.0  # purely local clients wait no longer for the 
 _PING_HEADERS: Final = ("api-version", "builder-version", "docker-experimental", "ostype", "server")
 
 
-class Reads:
+class ReadHandlers:
     """The handlers of the read-only endpoints."""
 
     def __init__(self, cluster: Cluster, engine: Engine, clock: Clock) -> None:
@@ -55,7 +55,7 @@ class Reads:
 
     # --- system ---
 
-    async def ping(self, _: Target) -> Answer:
+    async def ping(self, _: Route) -> HandlerResult:
         """Report the API version, and present this host as a Swarm manager."""
         try:
             engine_headers = (await self._engine.ask("GET", "/_ping")).headers
@@ -65,15 +65,15 @@ class Reads:
         headers |= {"Content-Type": "text/plain; charset=utf-8", "Swarm": "active/manager"}
         return Reply(b"OK", headers=headers | {"Cache-Control": "no-cache"})
 
-    async def version(self, _: Target) -> Answer:
+    async def version(self, _: Route) -> HandlerResult:
         """Return the engine's versions, and dray's."""
         try:
             version = (await self._engine.ask("GET", "/version")).json()
         except Unavailable:
-            version = cluster_info.NO_ENGINE
-        return json_reply(cluster_info.version_beside(version))
+            version = cluster_info.VERSION_WITHOUT_ENGINE
+        return json_reply(cluster_info.add_dray_component(version))
 
-    async def info(self, target: Target) -> Answer:
+    async def info(self, target: Route) -> HandlerResult:
         """Return the engine's `/info`, with the cluster in its `Swarm` section."""
         try:
             reply = await self._engine.ask("GET", target.uri)
@@ -98,18 +98,18 @@ class Reads:
         managers = cluster_objects.manager_ids(status, listed.nodes)
         return cluster_info.swarm_info(record, listed.nodes, managers, here)
 
-    async def swarm(self, _: Target) -> Answer:
+    async def swarm(self, _: Route) -> HandlerResult:
         """Return the cluster."""
         async with self._cluster.client() as client:
             return json_reply(cluster_info.swarm_inspect(await self._cluster.record(client)))
 
     # --- nodes ---
 
-    async def nodes(self, target: Target) -> Answer:
+    async def nodes(self, target: Route) -> HandlerResult:
         """List nodes."""
         return _list_response("node", await self._nodes(), target)
 
-    async def node(self, target: Target) -> Answer:
+    async def node(self, target: Route) -> HandlerResult:
         """Return one node, from a cache that is at most `_NODE_CACHE_TTL_S` old."""
         read_s, entries = self._node_cache
         if self._clock.monotonic_s() - read_s >= _NODE_CACHE_TTL_S:
@@ -120,7 +120,7 @@ class Reads:
         status: Json = {"ManagerStatus": {}} if entry.name == self._local_node_name else {}
         return json_reply(status | entry.json)
 
-    def forget_nodes(self) -> None:
+    def invalidate_nodes(self) -> None:
         """Invalidate the node cache after a change."""
         self._node_cache = (-_NODE_CACHE_TTL_S, [])
 
@@ -148,7 +148,7 @@ class Reads:
 
     # --- services ---
 
-    async def services(self, target: Target) -> Answer:
+    async def services(self, target: Route) -> HandlerResult:
         """List services."""
         with_status = target.is_set("status")
         async with self._cluster.client() as client:
@@ -159,7 +159,7 @@ class Reads:
             entries = await self._entries(client, listed.services, with_status=with_status)
         return _list_response("service", entries, target)
 
-    async def service(self, target: Target) -> Answer:
+    async def service(self, target: Route) -> HandlerResult:
         """Return one service, with its previous spec."""
         async with self._cluster.client() as client:
             service = await self.find_service(client, target.name)
@@ -197,7 +197,7 @@ class Reads:
 
     # --- tasks ---
 
-    async def tasks(self, target: Target) -> Answer:
+    async def tasks(self, target: Route) -> HandlerResult:
         """List tasks, and slots that wait for one."""
         filters = dict(parse_filters(target.value("filters")))
         async with self._cluster.client() as client:
@@ -228,7 +228,7 @@ class Reads:
         if not services:
             listing = partial(client.list_tasks, with_ended=True)
             tasks += (await self._cluster.observed(listing)).tasks
-        return self._cluster.remembered(tasks)
+        return self._cluster.with_last_reports(tasks)
 
     async def _task_entries(
         self, client: Client, found: Iterable[Service], tasks: Sequence[Task]
@@ -238,7 +238,7 @@ class Reads:
         newest = {_key_of(candidate): candidate for candidate in found}
         contexts: dict[tuple[ServiceKey, int], TaskContext] = {}
         entries = []
-        for task in with_last_resort(tasks):
+        for task in with_unreachable_fallback(tasks):
             service, number = newest.get(task.slot.service_key), task.service_revision
             if service is None:  # removed meanwhile
                 continue
@@ -251,7 +251,7 @@ class Reads:
             entries.append(task_entry(task, contexts[key]))
         return entries
 
-    async def task(self, target: Target) -> Answer:
+    async def task(self, target: Route) -> HandlerResult:
         """Return one task."""
         async with self._cluster.client() as client:
             task, service = await self.find_task(client, target.name)
@@ -270,7 +270,7 @@ class Reads:
             assert task is not None
             service = (await client.get_service(task.slot.project, task.slot.service)).service
             assert service is not None
-            return self._cluster.remembered([task])[0], service
+            return self._cluster.with_last_reports([task])[0], service
         services = (await client.list_services()).services
         tasks = await self._fetch_tasks(client, [])
         entries = await self._task_entries(client, services, tasks)
@@ -281,7 +281,7 @@ class Reads:
 
     # --- networks, secrets and configs ---
 
-    async def networks(self, target: Target) -> Answer:
+    async def networks(self, target: Route) -> HandlerResult:
         """List the cluster's networks, then this host's own."""
         filters = parse_filters(target.value("filters"))
         if "swarm" not in filters.get("scope", ("swarm",)):
@@ -296,17 +296,17 @@ class Reads:
             return Reply(reply.body, reply.status)
         return json_reply(networks + reply.json())
 
-    async def network(self, target: Target) -> Answer:
+    async def network(self, target: Route) -> HandlerResult:
         """Return a network of the cluster; another one is the engine's."""
         scope = target.value("scope")
-        if scope == "swarm" and target.name in cluster_objects.NODE_NETWORKS:
-            return json_reply(cluster_objects.NODE_NETWORKS[target.name])
+        if scope == "swarm" and target.name in cluster_objects.PREDEFINED_NETWORKS:
+            return json_reply(cluster_objects.PREDEFINED_NETWORKS[target.name])
         entry = None if scope == "local" else await self.find_network(target.name)
         if entry is not None:
             return json_reply(entry.json)
         return None if scope else await self._network_of_tasks(target)
 
-    async def _network_of_tasks(self, target: Target) -> Answer:
+    async def _network_of_tasks(self, target: Route) -> HandlerResult:
         """Return the engine's task network with scope `swarm`; None for any other network.
 
         Some programs take the address that they advertise to peers from a network of that scope.
@@ -341,11 +341,11 @@ class Reads:
         }
         return cluster_objects.networks(projects, record, used)
 
-    async def secrets(self, target: Target) -> Answer:
+    async def secrets(self, target: Route) -> HandlerResult:
         """List secrets."""
         return _list_response("secret", await self._secrets(), target)
 
-    async def secret(self, target: Target) -> Answer:
+    async def secret(self, target: Route) -> HandlerResult:
         """Return one secret, without its content."""
         return json_reply(find("secret", await self._secrets(), target.name).json)
 
@@ -353,18 +353,18 @@ class Reads:
         async with self._cluster.client() as client:
             return cluster_objects.secrets(await self._cluster.projects(client))
 
-    async def configs(self, target: Target) -> Answer:
+    async def configs(self, target: Route) -> HandlerResult:
         """List configs, without their data."""
         async with self._cluster.client() as client:
             projects = await self._cluster.projects(client)
         return _list_response("config", cluster_objects.configs(projects), target)
 
-    async def config(self, target: Target) -> Answer:
+    async def config(self, target: Route) -> HandlerResult:
         """Return one config, with its data for those who may read it."""
         async with self._cluster.client() as client:
             projects = await self._cluster.projects(client)
             entry = find("config", cluster_objects.configs(projects), target.name)
-            project, key = cluster_objects.config_place(projects, entry.name)
+            project, key = cluster_objects.locate_config(projects, entry.name)
             try:
                 content = (await client.get_config(project, key)).content
             except (PermissionDenied, Unimplemented):  # a viewer; a scheduler that is older
@@ -373,7 +373,7 @@ class Reads:
         return json_reply(entry.json | {"Spec": spec})
 
 
-def _list_response(kind: str, entries: Iterable[Entry], target: Target) -> Reply:
+def _list_response(kind: str, entries: Iterable[Entry], target: Route) -> Reply:
     """Return the entries that the query's filters let through."""
     selected = select(kind, entries, parse_filters(target.value("filters")))
     return json_reply([entry.json for entry in selected])

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
-__all__ = ["Answer", "Reply", "Stream", "error_reply", "json_reply"]
+__all__ = ["HandlerResult", "Reply", "Stream", "error_reply", "json_reply"]
 
 _JSON = {"Content-Type": "application/json"}
 
@@ -29,7 +29,7 @@ class Stream:
     content_type: str
 
 
-Answer: TypeAlias = Reply | Stream | None
+HandlerResult: TypeAlias = Reply | Stream | None
 """A handler's result; None means that the request is proxied to the engine."""
 
 

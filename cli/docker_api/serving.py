@@ -12,15 +12,15 @@ import h11
 
 from dray.cli.docker_api.cluster import Cluster
 from dray.cli.docker_api.core.container_names import with_task_names
-from dray.cli.docker_api.core.refusals import status_of
-from dray.cli.docker_api.core.routes import Call, Target, target_of
+from dray.cli.docker_api.core.http_status import status_of
+from dray.cli.docker_api.core.routes import Call, Route, route_request
 from dray.cli.docker_api.engine import Engine
 from dray.cli.docker_api.events import Events
-from dray.cli.docker_api.incoming import PIECE_BYTES, Incoming
+from dray.cli.docker_api.incoming import CHUNK_BYTES, IncomingRequest
 from dray.cli.docker_api.logs import Logs
-from dray.cli.docker_api.reads import Reads
-from dray.cli.docker_api.replies import Answer, Reply, Stream, error_reply
-from dray.cli.docker_api.writes import Writes
+from dray.cli.docker_api.reads import ReadHandlers
+from dray.cli.docker_api.replies import HandlerResult, Reply, Stream, error_reply
+from dray.cli.docker_api.writes import WriteHandlers
 from dray.clock import Clock
 from dray.errors import DrayError, PermissionDenied
 
@@ -28,8 +28,8 @@ __all__ = ["CONNECTIONS_MAX", "DockerApi", "refuse"]
 
 CONNECTIONS_MAX: Final = 1_000
 _DRAIN_TIMEOUT_S: Final = 10.0  # for a client to notice an early response while it is still sending
-_ReadHandler: TypeAlias = Callable[[Target], Awaitable[Answer]]
-_WriteHandler: TypeAlias = Callable[[Target, bytes, str], Awaitable[Answer]]
+_ReadHandler: TypeAlias = Callable[[Route], Awaitable[HandlerResult]]
+_WriteHandler: TypeAlias = Callable[[Route, bytes, str], Awaitable[HandlerResult]]
 
 
 class DockerApi:
@@ -39,11 +39,11 @@ class DockerApi:
         self, cluster: Cluster, engine: Engine, clock: Clock, *, is_read_only: bool = False
     ) -> None:
         """Serve the cluster and the engine; with `is_read_only`, reject all writes."""
-        reads = Reads(cluster, engine, clock)
+        reads = ReadHandlers(cluster, engine, clock)
         logs = Logs(cluster, reads, clock)
         self._engine = engine
         self._is_read_only = is_read_only
-        writes = Writes(cluster, reads, clock)
+        writes = WriteHandlers(cluster, reads, clock)
         self._writes: Mapping[Call, _WriteHandler] = {
             Call.NODE_UPDATE: writes.update_node,
             Call.NODE_REMOVE: writes.remove_node,
@@ -70,10 +70,10 @@ class DockerApi:
             Call.NODE: reads.node,
             Call.SERVICES: reads.services,
             Call.SERVICE: reads.service,
-            Call.SERVICE_LOGS: logs.of_service,
+            Call.SERVICE_LOGS: logs.service_logs,
             Call.TASKS: reads.tasks,
             Call.TASK: reads.task,
-            Call.TASK_LOGS: logs.of_task,
+            Call.TASK_LOGS: logs.task_logs,
             Call.NETWORKS: reads.networks,
             Call.NETWORK: reads.network,
             Call.SECRETS: reads.secrets,
@@ -85,7 +85,7 @@ class DockerApi:
 
     async def serve(self, listener: socket.socket) -> None:
         """Serve until cancelled; then all connections end."""
-        server = await asyncio.start_unix_server(self.take, sock=listener, limit=PIECE_BYTES)
+        server = await asyncio.start_unix_server(self.take, sock=listener, limit=CHUNK_BYTES)
         try:
             await server.serve_forever()
         finally:
@@ -126,7 +126,7 @@ class DockerApi:
         leftover = b""
         while True:
             try:
-                request = await Incoming.read(reader, leftover)
+                request = await IncomingRequest.read(reader, leftover)
             except h11.RemoteProtocolError as error:
                 await _refuse_malformed(writer, error)
                 await _drain_client(reader, writer)
@@ -140,25 +140,25 @@ class DockerApi:
             leftover = request.behind
 
     async def _serve_request(
-        self, request: Incoming, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self, request: IncomingRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> bool:
         """Serve a request; return whether the connection may have another one."""
-        target = target_of(request.method, request.uri)
+        target = route_request(request.method, request.uri)
         try:
             if self._is_read_only and not _is_read_request(request):
                 raise PermissionDenied("this socket is read-only")
             if target.call is None and not target.instead:
                 request.change_uri(with_task_names(request.uri))
-                return await self._engine.pass_on(request, reader, writer)
+                return await self._engine.proxy_request(request, reader, writer)
             body = await request.body(reader, writer)
             answer = await self._dispatch(target, body, request.headers.get("x-registry-auth", ""))
             if answer is None:
-                return await self._engine.pass_on(request, reader, writer)
+                return await self._engine.proxy_request(request, reader, writer)
         except DrayError as error:
             answer = _error_response(error)
         return await _respond(answer, request, reader, writer)
 
-    async def _dispatch(self, target: Target, body: bytes, auth: str) -> Answer:
+    async def _dispatch(self, target: Route, body: bytes, auth: str) -> HandlerResult:
         if target.call is None:
             return error_reply(501, f"not supported by dray: {target.instead}")
         if target.call in self._reads:
@@ -172,7 +172,7 @@ async def refuse(
     """Respond to a connection's first request with an error, and close it."""
     try:
         with contextlib.suppress(OSError, h11.RemoteProtocolError):
-            if request := await Incoming.read(reader, b""):
+            if request := await IncomingRequest.read(reader, b""):
                 await _respond(_error_response(error), request, reader, writer)
                 if not request.is_whole:
                     await _drain_client(reader, writer)
@@ -189,7 +189,7 @@ async def _drain_client(reader: asyncio.StreamReader, writer: asyncio.StreamWrit
     writer.write_eof()
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_DRAIN_TIMEOUT_S):
-            while await reader.read(PIECE_BYTES):
+            while await reader.read(CHUNK_BYTES):
                 pass
 
 
@@ -197,14 +197,14 @@ def _error_response(error: DrayError) -> Reply:
     return error_reply(status_of(error), str(error))
 
 
-def _is_read_request(request: Incoming) -> bool:
+def _is_read_request(request: IncomingRequest) -> bool:
     """Return whether a request changes nothing; an upgraded one could write to a container."""
     return request.method in ("GET", "HEAD") and "upgrade" not in request.headers
 
 
 async def _respond(
     answer: Reply | Stream,
-    request: Incoming,
+    request: IncomingRequest,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
 ) -> bool:
@@ -230,7 +230,7 @@ async def _respond(
 
 async def _stream(
     pieces: AsyncGenerator[bytes, None],
-    request: Incoming,
+    request: IncomingRequest,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
 ) -> None:
@@ -244,7 +244,7 @@ async def _stream(
 
     async def watch() -> None:
         while not request.behind:
-            request.behind = await reader.read(PIECE_BYTES)
+            request.behind = await reader.read(CHUNK_BYTES)
             if not request.behind:
                 raise ConnectionError("the client has disconnected")
 

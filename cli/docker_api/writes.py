@@ -11,12 +11,12 @@ from typing import Final, TypeAlias
 from dray.cli.docker_api.cluster import Cluster
 from dray.cli.docker_api.core.answers.cluster_objects import StoredProject
 from dray.cli.docker_api.core.changes import (
-    config_of,
     credentials,
-    network_of,
     node_change,
-    place_of,
-    secret_of,
+    parse_config,
+    parse_network,
+    parse_secret,
+    project_key_of,
 )
 from dray.cli.docker_api.core.entries import Entry, find
 from dray.cli.docker_api.core.names import (
@@ -26,12 +26,12 @@ from dray.cli.docker_api.core.names import (
     service_id,
     service_name,
 )
-from dray.cli.docker_api.core.requests import json_of, part, text, whole
-from dray.cli.docker_api.core.routes import Target
+from dray.cli.docker_api.core.requests import get_integer, get_object, get_string, parse_body
+from dray.cli.docker_api.core.routes import Route
+from dray.cli.docker_api.core.service_requests import ServiceRequest, changed_service, new_service
 from dray.cli.docker_api.core.values import object_id
-from dray.cli.docker_api.core.wanted import WantedService, changed_service, new_service
-from dray.cli.docker_api.reads import Reads
-from dray.cli.docker_api.replies import Answer, Reply, json_reply
+from dray.cli.docker_api.reads import ReadHandlers
+from dray.cli.docker_api.replies import HandlerResult, Reply, json_reply
 from dray.client import Client, Write
 from dray.clock import Clock
 from dray.errors import (
@@ -52,7 +52,7 @@ from dray.model import (
 )
 from dray.names import check_project_name, check_service_name
 
-__all__ = ["Writes"]
+__all__ = ["WriteHandlers"]
 
 _PARTIAL_APPLY_WIRE_MINOR: Final = 4  # first `wire_minor` that supports partial applies
 _ATTEMPTS_MAX: Final = 10  # on revision conflicts
@@ -72,10 +72,10 @@ class _ProjectResource:
     stored: StoredProject
 
 
-class Writes:
+class WriteHandlers:
     """The handlers of the endpoints that change state."""
 
-    def __init__(self, cluster: Cluster, reads: Reads, clock: Clock) -> None:
+    def __init__(self, cluster: Cluster, reads: ReadHandlers, clock: Clock) -> None:
         """Write to the cluster; `reads` finds what is named."""
         self._cluster = cluster
         self._reads = reads
@@ -84,11 +84,11 @@ class Writes:
 
     # --- services ---
 
-    async def create_service(self, target: Target, body: bytes, auth: str) -> Answer:
+    async def create_service(self, target: Route, body: bytes, auth: str) -> HandlerResult:
         """Create a service."""
-        request = json_of(body)
-        request["Name"] = name = text(request, "Name") or f"service-{secrets.token_hex(4)}"
-        place = place_of(request)
+        request = parse_body(body)
+        request["Name"] = name = get_string(request, "Name") or f"service-{secrets.token_hex(4)}"
+        place = project_key_of(request)
         check_project_name(place.project)
         check_service_name(place.key)
         async with self._cluster.client() as client:
@@ -104,9 +104,9 @@ class Writes:
                     return json_reply({"ID": api_id, "Warnings": _warnings(wanted)}, 201)
         raise RevisionConflict(_OUT_OF_SEQUENCE)
 
-    async def update_service(self, target: Target, body: bytes, auth: str) -> Answer:
+    async def update_service(self, target: Route, body: bytes, auth: str) -> HandlerResult:
         """Update a service, or roll it back."""
-        request = json_of(body)
+        request = parse_body(body)
         async with self._cluster.client() as client:
             for _ in range(_ATTEMPTS_MAX):
                 record = (await self._reads.find_service(client, target.name)).record
@@ -116,7 +116,7 @@ class Writes:
                     write = Write(if_revision=record.revision)
                     await client.revert_service(project, service, write=write)
                     return json_reply({"Warnings": None})
-                if text(request, "Name") not in ("", service_name(project, service)):
+                if get_string(request, "Name") not in ("", service_name(project, service)):
                     raise InvalidRequest("renaming services is not supported")
                 stored = await self._get_project(client, project)
                 newest = (await client.get_service(project, service)).service
@@ -125,7 +125,7 @@ class Writes:
                 names = _names_of(stored, project)
                 known = await self._known_names(client)
                 wanted = changed_service(record.spec, request, names, known)
-                force = whole(part(request, "TaskTemplate"), "ForceUpdate") or 0
+                force = get_integer(get_object(request, "TaskTemplate"), "ForceUpdate") or 0
                 is_forced = force != record.spec.task.force
                 replicas = _replicas_if_only_scaled(record, wanted)
                 if replicas is not None and not is_forced:
@@ -139,7 +139,7 @@ class Writes:
         self,
         client: Client,
         stored: StoredProject | None,
-        wanted: WantedService,
+        wanted: ServiceRequest,
         auth: str,
         *,
         is_forced: bool = False,
@@ -159,7 +159,7 @@ class Writes:
             return False
         return True
 
-    async def remove_service(self, target: Target, _: bytes, __: str) -> Answer:
+    async def remove_service(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a service; removing a stack's last one removes the stack, but not its data."""
         async with self._cluster.client() as client:
             record = (await self._reads.find_service(client, target.name)).record
@@ -174,51 +174,51 @@ class Writes:
 
     # --- networks, secrets and configs ---
 
-    async def create_network(self, target: Target, body: bytes, _: str) -> Answer:
+    async def create_network(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Create an overlay network; other networks are left to the engine."""
-        request = json_of(body)
+        request = parse_body(body)
         if request.get("Driver") != "overlay" and request.get("Scope") != "swarm":
             return None
-        project, network = network_of(request)
+        project, network = parse_network(request)
         await self._create_resource(project, network)
         return json_reply({"Id": object_id("network", network.name), "Warning": ""}, 201)
 
-    async def remove_network(self, target: Target, _: bytes, __: str) -> Answer:
+    async def remove_network(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a network of the cluster; another one is the engine's."""
         is_ours = await self._reads.find_network(target.name) or target.name in self._removed
         return await self._remove_entry(target.name, NetworkSpec) if is_ours else None
 
-    async def connect_network(self, target: Target, _: bytes, __: str) -> Answer:
+    async def connect_network(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Refuse to attach a container of this host to a network of the cluster."""
         if await self._reads.find_network(target.name) is None:
             return None
         raise Unimplemented("only services can be attached to networks of the cluster")
 
-    async def create_secret(self, target: Target, body: bytes, _: str) -> Answer:
+    async def create_secret(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Create a secret."""
-        project, secret = secret_of(json_of(body))
+        project, secret = parse_secret(parse_body(body))
         await self._create_resource(project, secret)
         return json_reply({"ID": object_id("secret", secret.name)}, 201)
 
-    async def update_secret(self, target: Target, body: bytes, _: str) -> Answer:
+    async def update_secret(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Change a secret; services that use it get the new one."""
-        return await self._update(target, secret_of(json_of(body))[1])
+        return await self._update(target, parse_secret(parse_body(body))[1])
 
-    async def remove_secret(self, target: Target, _: bytes, __: str) -> Answer:
+    async def remove_secret(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a secret."""
         return await self._remove_entry(target.name, SecretSpec)
 
-    async def create_config(self, target: Target, body: bytes, _: str) -> Answer:
+    async def create_config(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Create a config."""
-        project, config = config_of(json_of(body))
+        project, config = parse_config(parse_body(body))
         await self._create_resource(project, config)
         return json_reply({"ID": object_id("config", config.name)}, 201)
 
-    async def update_config(self, target: Target, body: bytes, _: str) -> Answer:
+    async def update_config(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Change a config; services that use it get the new one."""
-        return await self._update(target, config_of(json_of(body))[1])
+        return await self._update(target, parse_config(parse_body(body))[1])
 
-    async def remove_config(self, target: Target, _: bytes, __: str) -> Answer:
+    async def remove_config(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a config."""
         return await self._remove_entry(target.name, ConfigSpec)
 
@@ -231,7 +231,7 @@ class Writes:
                 raise AlreadyExists(f"{section[:-1]} {entry.name} already exists")
             await self._apply_partial(client, _project_with(project, entry))
 
-    async def _update(self, target: Target, entry: ConfigSpec | SecretSpec) -> Answer:
+    async def _update(self, target: Route, entry: ConfigSpec | SecretSpec) -> HandlerResult:
         async with self._cluster.client() as client:
             resource = await self._found(client, target.name, type(entry))
             if resource is None:
@@ -245,7 +245,7 @@ class Writes:
             await self._apply_partial(client, _project_with(resource.stored.spec.name, changed))
         return Reply(b"")
 
-    async def _remove_entry(self, term: str, kind: type[_Entry]) -> Answer:
+    async def _remove_entry(self, term: str, kind: type[_Entry]) -> HandlerResult:
         section = _SECTIONS[kind]
         async with self._cluster.client() as client:
             resource = await self._found(client, term, kind)
@@ -269,9 +269,9 @@ class Writes:
 
     # --- nodes ---
 
-    async def update_node(self, target: Target, body: bytes, _: str) -> Answer:
+    async def update_node(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Change a node's labels or availability."""
-        request = json_of(body)
+        request = parse_body(body)
         async with self._cluster.client() as client:
             node, role = await self._reads.find_node(client, target.name)
             _check_version(target, node.revision)
@@ -283,10 +283,10 @@ class Writes:
                 labels_removed=change.labels_removed,
                 availability=change.availability,
             )
-        self._reads.forget_nodes()
+        self._reads.invalidate_nodes()
         return Reply(b"")
 
-    async def remove_node(self, target: Target, _: bytes, __: str) -> Answer:
+    async def remove_node(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a node for good."""
         async with self._cluster.client() as client:
             node, role = await self._reads.find_node(client, target.name)
@@ -297,7 +297,7 @@ class Writes:
                     hint="run `dray leave` there; `dray node rm` removes one that is lost",
                 )
             await client.remove_node(node.record.node_id, force=target.is_set("force"))
-        self._reads.forget_nodes()
+        self._reads.invalidate_nodes()
         return Reply(b"")
 
     # --- projects ---
@@ -386,13 +386,13 @@ def _names_of(stored: StoredProject | None, project: str) -> ProjectNames:
     return ProjectNames.of(stored.spec if stored else ProjectSpec(project))
 
 
-def _check_version(target: Target, revision: int) -> None:
+def _check_version(target: Route, revision: int) -> None:
     """Refuse a change of something that has changed since it was read."""
     if target.value("version") != str(revision):
         raise RevisionConflict(_OUT_OF_SEQUENCE)
 
 
-def _replicas_if_only_scaled(record: ServiceRecord, wanted: WantedService) -> int | None:
+def _replicas_if_only_scaled(record: ServiceRecord, wanted: ServiceRequest) -> int | None:
     """Return the new number of replicas if nothing else changes."""
     before, after = record.spec.mode, wanted.service.mode
     is_same = wanted.service == replace(record.spec, mode=after)
@@ -401,5 +401,5 @@ def _replicas_if_only_scaled(record: ServiceRecord, wanted: WantedService) -> in
     return after.replicas if is_same and is_number and is_counted else None
 
 
-def _warnings(wanted: WantedService) -> Sequence[str] | None:
+def _warnings(wanted: ServiceRequest) -> Sequence[str] | None:
     return wanted.warnings or None

@@ -20,22 +20,29 @@ from typing import Any, Final
 from dray.cli.daemons import load_part
 from dray.cli.machine.core import proc
 from dray.cli.machine.core.findings import Finding, report
-from dray.cli.machine.core.needs import needs
-from dray.cli.machine.core.observed import Engine, EngineState, Kernel, Machine, Plan, Services
+from dray.cli.machine.core.host_facts import (
+    EngineFacts,
+    EngineState,
+    HostFacts,
+    InitSystem,
+    KernelFacts,
+    SetupPlan,
+)
+from dray.cli.machine.core.requirements import check_requirements
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.live_restore import engine_info
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.machine.admin_firewall import active_tools, listed_ports
 from dray.machine.core.firewall_rules import closed_ports
 from dray.machine.core.packages import PACKAGES
-from dray.machine.core.ranges import MachineRoute
-from dray.machine.restart_settings import is_forwarding_kept, restart_problems
+from dray.machine.core.ranges import HostRoute
+from dray.machine.restart_settings import is_forwarding_persistent, restart_problems
 from dray.machine.tools import TOOL_PATH, run_tool
 from dray.ports import API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT
 
-__all__ = ["Finding", "default_address", "findings", "report"]
+__all__ = ["Finding", "default_address", "report", "run_preflight_checks"]
 
-ENGINE_ANSWERS_S: Final = 5.0
+ENGINE_TIMEOUT_S: Final = 5.0
 _NODE_PORTS: Final = (f"{GOSSIP_PORT}/tcp", f"{GOSSIP_PORT}/udp", f"{TUNNEL_PORT}/udp")
 _MANAGER_PORTS: Final = (f"{API_PORT}/tcp", f"{STORE_PORT}/tcp", f"{PEER_PORT}/tcp")
 _RULESET_MODULE: Final = "dray.node.network.core.table.ruleset"
@@ -50,7 +57,7 @@ _MAXERROR_INDEX: Final = 3  # the field maxerror, in microseconds
 _UNSYNCHRONISED_US: Final = 16_000_000  # the same threshold as systemd's
 
 
-async def findings(
+async def run_preflight_checks(
     layout: Layout,
     *,
     advertise: str,
@@ -72,7 +79,7 @@ async def findings(
         is_new_cluster: Whether the cluster is created here, so that its ranges can still change.
     """
     ruleset: Any = load_part(_RULESET_MODULE, "node")
-    plan = Plan(
+    plan = SetupPlan(
         advertise,
         programs=(*PACKAGES, *(("etcd",) if is_manager else ())),
         ports=(*(_MANAGER_PORTS if is_manager else ()), *_NODE_PORTS),
@@ -84,7 +91,7 @@ async def findings(
     )
     is_root = os.geteuid() == 0
     engine = await _inspect_engine(docker_host) if is_root else None
-    return needs(
+    return check_requirements(
         await asyncio.to_thread(_inspect_host, layout, plan, engine, is_root=is_root), plan
     )
 
@@ -100,28 +107,30 @@ def default_address(root: Path = Path("/")) -> str:
     return ""
 
 
-def _inspect_host(layout: Layout, plan: Plan, engine: Engine | None, *, is_root: bool) -> Machine:
+def _inspect_host(
+    layout: Layout, plan: SetupPlan, engine: EngineFacts | None, *, is_root: bool
+) -> HostFacts:
     root = layout.root
     programs = frozenset(_installed_programs((*plan.programs, "dockerd")))
     if not (root / "lib/modules").is_dir():
         programs |= {"modprobe"}  # this kernel has everything built in
     holders, own_ports = _port_owners(root, plan)
-    return Machine(
+    return HostFacts(
         is_root=is_root,
         os_ids=_os_ids(root),
         services=_detect_init_system(root),
         programs=programs,
         etcd_version=_etcd_version() if "etcd" in programs & {*plan.programs} else "",
-        lacking_modules=tuple(_lacking_modules("etcd" in plan.programs)),
+        missing_requirements=tuple(_lacking_modules("etcd" in plan.programs)),
         python=sys.executable,
         engine=engine,
-        kernel=_probe_kernel(root, programs) if is_root else Kernel(),
+        kernel=_probe_kernel(root, programs) if is_root else KernelFacts(),
         holders=holders,
         own_ports=own_ports,
         addresses=proc.local_addresses(_read_text(root / "proc/net/fib_trie")),
         routes=_routes(root),
         free_bytes=_free_bytes(layout.data),
-        is_clock_right=_is_clock_right(),
+        is_clock_synchronized=_is_clock_right(),
         has_time_service=any((root / "usr/lib/systemd/ntp-units.d").glob("*.list")),
         closed=_firewalled_ports(plan.ports),
         cluster_files=tuple(
@@ -138,7 +147,7 @@ def _read_text(file: Path) -> str:
         return ""
 
 
-def _routes(root: Path) -> tuple[MachineRoute, ...]:
+def _routes(root: Path) -> tuple[HostRoute, ...]:
     return proc.routes(_read_text(root / "proc/net/route"))
 
 
@@ -148,10 +157,10 @@ def _os_ids(root: Path) -> tuple[str, ...]:
     return (*fields.get("ID", "").split(), *fields.get("ID_LIKE", "").split())
 
 
-def _detect_init_system(root: Path) -> Services:
+def _detect_init_system(root: Path) -> InitSystem:
     if (root / "run/systemd/system").is_dir():
-        return Services.SYSTEMD
-    return Services.OPENRC if (root / "run/openrc").is_dir() else Services.OTHER
+        return InitSystem.SYSTEMD
+    return InitSystem.OPENRC if (root / "run/openrc").is_dir() else InitSystem.OTHER
 
 
 def _installed_programs(programs: Iterable[str]) -> Iterator[str]:
@@ -187,34 +196,34 @@ def _lacking_modules(is_manager: bool) -> Iterator[str]:
             yield text
 
 
-async def _inspect_engine(docker_host: str) -> Engine:
+async def _inspect_engine(docker_host: str) -> EngineFacts:
     """Query the Docker Engine's state and `/info`."""
     path = Path(docker_host.removeprefix("unix://"))
     try:
-        async with asyncio.timeout(ENGINE_ANSWERS_S):
-            info = await engine_info(docker_host, ENGINE_ANSWERS_S)
+        async with asyncio.timeout(ENGINE_TIMEOUT_S):
+            info = await engine_info(docker_host, ENGINE_TIMEOUT_S)
     except (TimeoutError, DeadlineExceeded):
-        problem = f"the Docker Engine does not answer within {ENGINE_ANSWERS_S:g} s"
-        return Engine(EngineState.SILENT, problem)
+        problem = f"the Docker Engine does not answer within {ENGINE_TIMEOUT_S:g} s"
+        return EngineFacts(EngineState.SILENT, problem)
     except Unavailable as error:
-        return Engine(EngineState.AWAY, error.message)
+        return EngineFacts(EngineState.AWAY, error.message)
     except DrayError as error:
-        return Engine(EngineState.UNFIT, str(error))
+        return EngineFacts(EngineState.UNFIT, str(error))
     except (LookupError, TypeError, ValueError):
-        return Engine(EngineState.UNFIT, f"what answers on {path} is not a Docker Engine")
-    keeps = await asyncio.to_thread(is_forwarding_kept)
+        return EngineFacts(EngineState.UNFIT, f"what answers on {path} is not a Docker Engine")
+    keeps = await asyncio.to_thread(is_forwarding_persistent)
     # `live_restore` switches that on, and says so if it cannot.
     restart_risks = restart_problems({**info, "LiveRestoreEnabled": True}, keeps_forwarding=keeps)
-    return Engine(EngineState.ANSWERS, info=info, later=tuple(restart_risks))
+    return EngineFacts(EngineState.ANSWERS, info=info, later=tuple(restart_risks))
 
 
-def _probe_kernel(root: Path, programs: frozenset[str]) -> Kernel:
+def _probe_kernel(root: Path, programs: frozenset[str]) -> KernelFacts:
     """Test the kernel features that the node needs, each in a temporary network namespace."""
     release = os.uname().release
     modules = root / "lib/modules"
     is_replaced = modules.is_dir() and not (modules / release).exists()
     if refusal := _try_in_namespace("true"):
-        return Kernel(release, refusal=refusal)
+        return KernelFacts(release, refusal=refusal)
     missing = []
     if "ip" in programs:
         for what, kind in _LINK_TYPES.items():
@@ -231,7 +240,7 @@ def _probe_kernel(root: Path, programs: frozenset[str]) -> Kernel:
             run_tool("modprobe", "-D", "br_netfilter")  # a dry run
         except DrayError:
             missing.append("the module br_netfilter")
-    return Kernel(release, tuple(missing), is_replaced=is_replaced)
+    return KernelFacts(release, tuple(missing), is_replaced=is_replaced)
 
 
 def _try_in_namespace(*argv: str, text: str = "") -> str:
@@ -257,7 +266,7 @@ def _sample_nft_rules() -> str:
     return "\n".join(lines) + "\n"
 
 
-def _port_owners(root: Path, plan: Plan) -> tuple[dict[str, str], frozenset[str]]:
+def _port_owners(root: Path, plan: SetupPlan) -> tuple[dict[str, str], frozenset[str]]:
     """Return the owner of each needed port that is in use, and the ports that dray holds."""
     taken = {
         bound.inode: bound.port

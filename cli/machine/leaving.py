@@ -16,22 +16,22 @@ from typing import Final, Protocol
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition
 
 __all__ = [
-    "CleanedUp",
-    "Parts",
-    "Registry",
-    "Store",
-    "Wishes",
+    "CleanupResult",
+    "LeaveActions",
+    "LeaveOptions",
+    "NodeRegistration",
+    "StoreMembership",
     "check",
     "leave",
 ]
 
-LOOK_AGAIN_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 SERVICES_SHOWN_MAX: Final = 3
 _DAEMONS: Final = ("docker-api", "node", "scheduler", "etcd")
 _FORCE: Final = "--force leaves anyway"
 
 
-class Registry(Protocol):
+class NodeRegistration(Protocol):
     """The operations on this host's node in the cluster's registry."""
 
     async def stays(self) -> str:
@@ -47,7 +47,7 @@ class Registry(Protocol):
         """Remove the node for good; it may be gone already."""
 
 
-class Store(Protocol):
+class StoreMembership(Protocol):
     """This manager's membership in the cluster's etcd."""
 
     async def obstacle(self) -> str:
@@ -57,7 +57,7 @@ class Store(Protocol):
         """Remove the local etcd member; it may be removed already."""
 
 
-class CleanedUp(Protocol):
+class CleanupResult(Protocol):
     """The result of `dray.node.cleanup`."""
 
     @property
@@ -74,7 +74,7 @@ class CleanedUp(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class LeaveActions:
     """The operations that `leave` performs on the host and its cluster.
 
     Attributes:
@@ -87,17 +87,17 @@ class Parts:
         say: Prints progress.
     """
 
-    registry: Registry | None
-    store: Store | None
+    registry: NodeRegistration | None
+    store: StoreMembership | None
     stop: Callable[[str], Awaitable[None]]
-    clean_up: Callable[[], Awaitable[CleanedUp]]
-    put_back: Callable[[], Awaitable[str]]
+    clean_up: Callable[[], Awaitable[CleanupResult]]
+    restore_engine_settings: Callable[[], Awaitable[str]]
     remove_files: Callable[[], None]
     say: Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Wishes:
+class LeaveOptions:
     """The options of `dray leave`.
 
     Attributes:
@@ -109,7 +109,7 @@ class Wishes:
     timeout_s: float = 300.0
 
 
-async def check(parts: Parts) -> None:
+async def check(parts: LeaveActions) -> None:
     """Check that the tasks and the cluster can do without this host.
 
     Raises:
@@ -123,7 +123,7 @@ async def check(parts: Parts) -> None:
         raise FailedPrecondition(reason, hint=_FORCE)
 
 
-async def leave(parts: Parts, wishes: Wishes) -> CleanedUp:
+async def leave(parts: LeaveActions, wishes: LeaveOptions) -> CleanupResult:
     """Remove this host from its cluster, and return the result of the clean-up.
 
     Raises:
@@ -144,13 +144,15 @@ async def leave(parts: Parts, wishes: Wishes) -> CleanedUp:
         await parts.stop(name)
     parts.say("stopping containers, with their hooks and grace periods")
     result = await parts.clean_up()
-    if reason := await parts.put_back():
+    if reason := await parts.restore_engine_settings():
         parts.say(reason)
     await asyncio.to_thread(parts.remove_files)
     return result
 
 
-async def _leave_store(store: Store, say: Callable[[str], None], *, is_forced: bool) -> None:
+async def _leave_store(
+    store: StoreMembership, say: Callable[[str], None], *, is_forced: bool
+) -> None:
     try:
         await store.leave()
     except DrayError as error:
@@ -160,7 +162,7 @@ async def _leave_store(store: Store, say: Callable[[str], None], *, is_forced: b
 
 
 async def _wait_until_drained(
-    registry: Registry, timeout_s: float, say: Callable[[str], None]
+    registry: NodeRegistration, timeout_s: float, say: Callable[[str], None]
 ) -> None:
     """Wait until no task is left, reporting each change.
 
@@ -175,7 +177,7 @@ async def _wait_until_drained(
                 if text != last_text:
                     say(f"waiting for {text} to move away")
                     last_text = text
-                await asyncio.sleep(LOOK_AGAIN_S)
+                await asyncio.sleep(POLL_INTERVAL_S)
     except asyncio.CancelledError:
         say("the node stays drained: run the command again, or undo it: `dray node activate`")
         raise

@@ -13,19 +13,23 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.cli.daemons import load_part
-from dray.cli.machine.core.engine_settings import is_only_added, obstacle, with_live_restore
+from dray.cli.machine.core.engine_settings import (
+    is_unedited_since,
+    live_restore_obstacle,
+    with_live_restore,
+)
 from dray.cli.machine.layout import Layout
 from dray.errors import DrayError
 
-__all__ = ["engine_info", "live_restore", "undo_live_restore"]
+__all__ = ["enable_live_restore", "engine_info", "undo_live_restore"]
 
-ENGINE: Final = "dockerd"
-ANSWER_LIMIT_S: Final = 10.0
-LOOK_AGAIN_S: Final = 0.1
-LOOKS_MAX: Final = 100  # until the engine reports the new setting
+ENGINE_PROCESS_NAME: Final = "dockerd"
+RESPONSE_TIMEOUT_S: Final = 10.0
+POLL_INTERVAL_S: Final = 0.1
+POLLS_MAX: Final = 100  # until the engine reports the new setting
 
 
-async def live_restore(layout: Layout, docker_host: str = "unix:///run/docker.sock") -> str:
+async def enable_live_restore(layout: Layout, docker_host: str = "unix:///run/docker.sock") -> str:
     """Enable `live-restore`, unless the engine's settings disable it explicitly.
 
     Args:
@@ -45,7 +49,7 @@ async def live_restore(layout: Layout, docker_host: str = "unix:///run/docker.so
         return "an engine in Swarm mode cannot have live-restore: `docker swarm leave`"
     file = await asyncio.to_thread(_daemon_json_path, layout)
     before = await asyncio.to_thread(_read_text, file)
-    if reason := obstacle(before or ""):
+    if reason := live_restore_obstacle(before or ""):
         return f"{file} {reason}"
     wanted = with_live_restore(before or "")
     if wanted != before:
@@ -58,7 +62,7 @@ async def live_restore(layout: Layout, docker_host: str = "unix:///run/docker.so
 
 
 async def undo_live_restore(layout: Layout, docker_host: str = "unix:///run/docker.sock") -> str:
-    """Put the engine's settings back as they were before `live_restore`.
+    """Put the engine's settings back as they were before `enable_live_restore`.
 
     Args:
         layout: This host's.
@@ -73,7 +77,7 @@ async def undo_live_restore(layout: Layout, docker_host: str = "unix:///run/dock
         return ""
     before: str | None = json.loads(backup)
     current = await asyncio.to_thread(_read_text, file)
-    is_ours = is_only_added(before or "", current or "")
+    is_ours = is_unedited_since(before or "", current or "")
     if is_ours:
         # Removing the key has no effect on a running engine, so set it to false first. Otherwise
         # the engine would refuse to join a swarm until its next start.
@@ -87,7 +91,7 @@ async def undo_live_restore(layout: Layout, docker_host: str = "unix:///run/dock
 
 
 async def engine_info(
-    docker_host: str, answer_timeout_s: float = ANSWER_LIMIT_S
+    docker_host: str, answer_timeout_s: float = RESPONSE_TIMEOUT_S
 ) -> Mapping[str, Any]:
     """Return the engine's `/info`.
 
@@ -110,10 +114,10 @@ def _swarm_state(info: Mapping[str, Any]) -> str:
 
 
 async def _wait_until_applied(docker_host: str, is_on: bool) -> bool:
-    for _ in range(LOOKS_MAX):
+    for _ in range(POLLS_MAX):
         if (await engine_info(docker_host)).get("LiveRestoreEnabled") is is_on:
             return True
-        await asyncio.sleep(LOOK_AGAIN_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
     return False
 
 
@@ -121,7 +125,7 @@ def _reload(layout: Layout) -> bool:
     """Send SIGHUP to the engine to reload its settings; return whether it was found."""
     try:
         process_id = int((layout.root / "run/docker.pid").read_text())
-        if Path(f"/proc/{process_id}/comm").read_text().strip() != ENGINE:
+        if Path(f"/proc/{process_id}/comm").read_text().strip() != ENGINE_PROCESS_NAME:
             return False  # a stale pid file
         os.kill(process_id, signal.SIGHUP)
     except (OSError, ValueError):

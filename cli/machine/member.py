@@ -9,14 +9,14 @@ from typing import Any
 from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.settings_files import unit_variables
-from dray.cli.machine.store.members import holds_data
-from dray.cli.machine.store.settings import known_as
+from dray.cli.machine.store.members import has_etcd_data
+from dray.cli.machine.store.settings import read_member_identity
 
-__all__ = ["Member", "member_of"]
+__all__ = ["Membership", "read_membership"]
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class Membership:
     """This host's identity in its cluster; unknown fields are empty.
 
     Attributes:
@@ -32,7 +32,7 @@ class Member:
     cluster_id: str = ""
 
 
-def member_of(layout: Layout) -> Member:
+def read_membership(layout: Layout) -> Membership:
     """Return the local node's identity, or else that of the local etcd, as after a restore.
 
     Nothing is known if `dray init` or `dray join` has not finished, or the caller is not root.
@@ -41,16 +41,18 @@ def member_of(layout: Layout) -> Member:
         DrayError: A setting is wrong, or a file cannot be read.
     """
     if os.geteuid() != 0:
-        return Member()
+        return Membership()
     is_finished = not (layout.settings / "unfinished").exists()  # as `Steps.begin` writes it
     if is_finished and layout.node_settings.is_file():
         settings: Any = load_part("dray.node.settings", "node").NodeSettings.load(
             [], unit_variables(layout.settings / "node.env"), default_file=layout.node_settings
         )
         files = settings.tls_files
-        disk: Any = load_part("dray.node.agent.disk.data_folder", "node").Disk(settings.data_dir)
+        disk: Any = load_part("dray.node.agent.disk.data_directory", "node").Disk(settings.data_dir)
         is_ours = files is not None and files.cert == layout.identity.cert
         if is_ours and (config := disk.read_config()) is not None:
             record = config.record
-            return Member(record.name, settings.advertise, settings.docker_host, record.cluster_id)
-    return Member(*known_as(layout)) if holds_data(layout) else Member()
+            return Membership(
+                record.name, settings.advertise, settings.docker_host, record.cluster_id
+            )
+    return Membership(*read_member_identity(layout)) if has_etcd_data(layout) else Membership()

@@ -13,15 +13,15 @@ from collections.abc import Sequence
 
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.supervision.daemons import daemons_of
-from dray.cli.machine.supervision.services import Unattended, services_of_this_machine
+from dray.cli.machine.supervision.services import ForegroundServices, detect_services
 from dray.errors import DrayError
 
 __all__ = ["main"]
 
 
-async def tell(verb: str, layout: Layout) -> None:
+async def control_daemons(verb: str, layout: Layout) -> None:
     """Restart or stop all daemons that the host has, except etcd."""
-    services = Unattended(layout)
+    services = ForegroundServices(layout)
     act = {"restart": services.restart, "stop": services.stop}[verb]
     for daemon in daemons_of(layout):
         if daemon.name != "etcd" and await asyncio.to_thread(daemon.settings.exists):
@@ -32,7 +32,7 @@ async def complete(layout: Layout) -> None:
     """Start the Docker API service on a host that was set up without it."""
     if await asyncio.to_thread(layout.node_settings.exists):
         try:
-            services = await asyncio.to_thread(services_of_this_machine, layout)
+            services = await asyncio.to_thread(detect_services, layout)
             await services.start("docker-api")
         except DrayError as error:  # everything else is there
             print(f"dray: {error}", file=sys.stderr)
@@ -41,7 +41,7 @@ async def complete(layout: Layout) -> None:
 def main(arguments: Sequence[str]) -> None:
     """Run the action that the only argument names."""
     (verb,), layout = arguments, Layout()
-    asyncio.run(complete(layout) if verb == "complete" else tell(verb, layout))
+    asyncio.run(complete(layout) if verb == "complete" else control_daemons(verb, layout))
 
 
 if __name__ == "__main__":

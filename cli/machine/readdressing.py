@@ -15,15 +15,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.addresses import HostPort
-from dray.cli.access.contact import Met, meet
+from dray.cli.access.tls_probe import ProbeResult, probe_scheduler
 from dray.cli.daemons import load_part
-from dray.cli.machine.copies import take_over
+from dray.cli.machine.clone_guard import take_over
 from dray.cli.machine.core.proc import local_addresses
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.settings_files import unit_variables
-from dray.cli.machine.steps import Place, Steps
-from dray.cli.machine.store.address import move_store
-from dray.cli.machine.store.settings import known_as
+from dray.cli.machine.steps import HostOptions, SetupSteps
+from dray.cli.machine.store.address import readdress_etcd
+from dray.cli.machine.store.settings import read_member_identity
 from dray.cli.machine.supervision.services import Services
 from dray.client import Client, ClientLimits
 from dray.errors import DrayError, FailedPrecondition
@@ -31,13 +31,13 @@ from dray.model import NodeCondition
 from dray.ports import API_PORT
 from dray.tls import Tls
 
-__all__ = ["Readdressed", "Readdressing"]
+__all__ = ["ReaddressResult", "Readdressing"]
 
 _LIMITS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
 
 
 @dataclass(frozen=True, slots=True)
-class Readdressed:
+class ReaddressResult:
     """The result of changing a host's address.
 
     Attributes:
@@ -59,7 +59,7 @@ class _LocalNode:
 
     node_id: str
     cluster_id: str
-    place: Place
+    place: HostOptions
     schedulers: tuple[HostPort, ...]
     ranges: tuple[str, str]
 
@@ -84,10 +84,10 @@ class Readdressing:
         """
         self._layout = layout
         self._confirm = confirms
-        self._steps = Steps(layout, services, say)
+        self._steps = SetupSteps(layout, services, say)
         self._steps.takes_over = True
 
-    async def run(self, host: HostPort | None, address: str, *, is_alone: bool) -> Readdressed:
+    async def run(self, host: HostPort | None, address: str, *, is_alone: bool) -> ReaddressResult:
         """Switch to the new address, and wait until the node is ready there.
 
         Args:
@@ -118,7 +118,7 @@ class Readdressing:
             await steps.start_node("readdress", local.place, address, known)
         if is_manager:
             hosts = [manager.host for manager in managers]
-            await move_store(steps, address, hosts, is_alone=is_alone, confirms=self._confirm)
+            await readdress_etcd(steps, address, hosts, is_alone=is_alone, confirms=self._confirm)
             await steps.start_scheduler("readdress", address, tls)
         elif not managers:
             raise FailedPrecondition(
@@ -136,16 +136,16 @@ class Readdressing:
             return node.condition is NodeCondition.READY
 
         await steps.until("node", is_ready)
-        return Readdressed(local.place.name, address, local.cluster_id, schedulers)
+        return ReaddressResult(local.place.name, address, local.cluster_id, schedulers)
 
-    async def recover_quorum(self) -> Readdressed:
+    async def recover_quorum(self) -> ReaddressResult:
         """Continue as the only manager, at the same address.
 
         Raises:
             FailedPrecondition: This host is no manager, or others still run.
             DrayError: A step failed; the command can be repeated.
         """
-        _, address = await asyncio.to_thread(known_as, self._layout)
+        _, address = await asyncio.to_thread(read_member_identity, self._layout)
         if not address:
             raise FailedPrecondition(
                 "this host is not a manager with a managed etcd",
@@ -172,7 +172,7 @@ class Readdressing:
                 hint=f"change the addresses in {layout.settings}, and restart the daemons",
             )
         config = (
-            load_part("dray.node.agent.disk.data_folder", "node")
+            load_part("dray.node.agent.disk.data_directory", "node")
             .Disk(settings.data_dir)
             .read_config()
         )
@@ -184,7 +184,7 @@ class Readdressing:
         return _LocalNode(
             config.record.node_id,
             config.record.cluster_id,
-            Place(settings.name, address, settings.docker_host),
+            HostOptions(settings.name, address, settings.docker_host),
             tuple(dict.fromkeys((*settings.scheduler, *config.schedulers))),
             (cluster.range_cidr, cluster.vip_range_cidr),
         )
@@ -205,22 +205,22 @@ class Readdressing:
             raise FailedPrecondition(
                 f"{host.host} is this machine: give the address of another manager"
             )
-        match await asyncio.to_thread(meet, host, tls):
-            case Met.OTHERS:
+        match await asyncio.to_thread(probe_scheduler, host, tls):
+            case ProbeResult.OTHERS:
                 raise FailedPrecondition(f"{host} belongs to another cluster than this machine")
-            case Met.REFUSES:
+            case ProbeResult.REFUSES:
                 raise FailedPrecondition(
                     f"{host} does not accept this machine's certificate: it has expired, or the "
                     "machine was removed",
                     hint=f"`dray join {host.host}`, with a token, gets a new one",
                 )
-            case Met.OURS:
+            case ProbeResult.OURS:
                 return (host,)
 
 
 async def _is_cluster_scheduler(address: HostPort, tls: Tls) -> bool:
     try:
-        return await asyncio.to_thread(meet, address, tls) is Met.OURS
+        return await asyncio.to_thread(probe_scheduler, address, tls) is ProbeResult.OURS
     except DrayError:
         return False
 

@@ -11,7 +11,7 @@ from dray.addresses import HostPort
 from dray.cli.connection import connected
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
-from dray.cli.wait.drained import stays
+from dray.cli.wait.drained import describe_unmovable_tasks
 from dray.errors import DrayError, NotFound
 from dray.model import Availability
 from dray.views import SlotState
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.tls import TlsFiles
 
-__all__ = ["ClusterNode", "Node", "access"]
+__all__ = ["ClusterNode", "Node", "open_cluster_node"]
 
 _HAS_CONTAINER: Final = frozenset(
     {SlotState.STARTING, SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.STOPPING}
@@ -62,7 +62,7 @@ class ClusterNode:
     async def stays(self) -> str:
         """Return which tasks could not move away, as a sentence; empty: all can."""
         with contextlib.suppress(NotFound):
-            return await stays(self._client, self._node_id)
+            return await describe_unmovable_tasks(self._client, self._node_id)
         return ""
 
     async def drain(self) -> None:
@@ -88,7 +88,7 @@ class ClusterNode:
 
 
 @contextlib.asynccontextmanager
-async def access(context: Context, node: Node) -> AsyncIterator[ClusterNode | None]:
+async def open_cluster_node(context: Context, node: Node) -> AsyncIterator[ClusterNode | None]:
     """Yield a handle for changing the node; None if the cluster is unreachable or refuses.
 
     The daemon's credentials are tried first, then the user's.

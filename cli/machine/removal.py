@@ -7,24 +7,24 @@ from pathlib import Path
 from typing import Final
 
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.supervision.services import has_own_api
+from dray.cli.machine.supervision.services import has_custom_api_unit
 
-__all__ = ["kept_folder", "own_files", "remove_files"]
+__all__ = ["existing_dray_paths", "remove_files", "unused_keep_directory"]
 
 _UNITS: Final = ("node", "docker-api", "scheduler", "etcd")
 
 
-def own_files(layout: Layout) -> list[Path]:
+def existing_dray_paths(layout: Layout) -> list[Path]:
     """Return the existing files and directories that belong to dray."""
     units = layout.root / "etc/systemd/system"
     paths = [layout.data, layout.root / "var/lib/private/dray"]
     kinds = ("service", "service.d", "socket", "socket.d")
-    names = [name for name in _UNITS if name != "docker-api" or not has_own_api(units)]
+    names = [name for name in _UNITS if name != "docker-api" or not has_custom_api_unit(units)]
     paths += [units / f"dray-{name}.{kind}" for name in names for kind in kinds]
     return [path for path in (*paths, layout.settings) if path.exists() or path.is_symlink()]
 
 
-def kept_folder(layout: Layout) -> Path:
+def unused_keep_directory(layout: Layout) -> Path:
     """Return an unused path for data that is kept, where no later cluster will find it."""
     number, kept = 1, layout.data.with_name("dray.kept")
     while kept.exists():
@@ -48,7 +48,7 @@ def remove_files(layout: Layout, data: Path, kept: Path | None) -> None:
         layout.data.rename(kept)
     if kept is None:
         _remove(data)
-    for path in own_files(layout):
+    for path in existing_dray_paths(layout):
         _remove(path)
 
 

@@ -13,27 +13,27 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dray.access.authority import Authority, PublicKey, point_of, signer_id
+from dray.access.authority import Authority, PublicKey, compressed_point, signer_id
+from dray.access.ca_rotation import CaBundle
 from dray.access.identity import Identity, IdentityKind
-from dray.access.lineage import Lineage
 from dray.access.token import Token
 from dray.addresses import HostPort
 from dray.atomic_files import write_file
-from dray.cli.access.joining import Admitted, enter
+from dray.cli.access.joining import JoinResult, join_with_token
 from dray.cli.daemons import load_part
-from dray.cli.machine.former import Former, check_movable, former_scheduler
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.member import member_of
-from dray.cli.machine.steps import Place, Steps
+from dray.cli.machine.legacy_membership import LegacyNode, check_can_migrate, read_legacy_scheduler
+from dray.cli.machine.member import read_membership
+from dray.cli.machine.steps import HostOptions, SetupSteps
 from dray.cli.machine.store.certificate import issue_store_certificate, write_store_authority
 from dray.cli.machine.store.members import (
-    holds_data,
+    has_etcd_data,
     is_member,
     join_store,
     promote_member,
-    set_aside,
+    set_etcd_data_aside,
 )
-from dray.cli.machine.store.settings import known_as, store_settings
+from dray.cli.machine.store.settings import read_member_identity, store_settings
 from dray.cli.machine.supervision.services import Services
 from dray.client import Client
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, Unavailable
@@ -42,14 +42,14 @@ from dray.ports import API_PORT
 from dray.tls import Tls
 from dray.views import ManagerKeys, TokenKind
 
-__all__ = ["ADMIN", "Joined", "Made", "Place", "Setup"]
+__all__ = ["ADMIN", "CreatedCluster", "HostOptions", "JoinedNode", "Setup"]
 
-FOLLOWED_WITHIN_S: Final = 180.0
+REJOIN_TIMEOUT_S: Final = 180.0
 ADMIN: Final = "admin"  # the first user; `dray user` creates others
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
+class CreatedCluster:
     """A cluster that was just created or secured.
 
     Attributes:
@@ -66,7 +66,7 @@ class Made:
 
 
 @dataclass(frozen=True, slots=True)
-class Joined:
+class JoinedNode:
     """The result of joining a cluster.
 
     Attributes:
@@ -85,10 +85,12 @@ class Setup:
 
     def __init__(self, layout: Layout, services: Services, say: Callable[[str], None]) -> None:
         """Prepare without changing anything; `say` prints progress and warnings."""
-        self._steps = Steps(layout, services, say)
+        self._steps = SetupSteps(layout, services, say)
         self._layout = layout
 
-    async def init(self, place: Place, ranges: tuple[str | None, str | None, int | None]) -> Made:
+    async def init(
+        self, place: HostOptions, ranges: tuple[str | None, str | None, int | None]
+    ) -> CreatedCluster:
         """Create a cluster with this host as its first manager.
 
         Args:
@@ -101,7 +103,7 @@ class Setup:
             DrayError: A step failed; the command can be retried.
         """
         init: Any = load_part("dray.scheduler.init", "scheduler")
-        bootstrap: Any = load_part("dray.scheduler.founding", "scheduler")
+        bootstrap: Any = load_part("dray.scheduler.bootstrap", "scheduler")
         steps = self._steps
         wanted = init.ranges_of(*ranges)
         address = await steps.address(place)
@@ -121,7 +123,7 @@ class Setup:
         )
         return await self._start("init", place, address, founded)
 
-    async def secure(self, former: Former, place: Place) -> Made:
+    async def secure(self, former: LegacyNode, place: HostOptions) -> CreatedCluster:
         """Migrate an external-etcd cluster to managed etcd and mTLS, with this host as manager.
 
         Containers keep running. The other nodes rejoin.
@@ -134,11 +136,11 @@ class Setup:
             FailedPrecondition: Preflight checks failed, or a scheduler does not stop.
             DrayError: A step failed. The cluster is unchanged, or the command can be retried.
         """
-        migration: Any = load_part("dray.scheduler.moving", "scheduler")
+        migration: Any = load_part("dray.scheduler.etcd_migration", "scheduler")
         steps = self._steps
         steps.takes_over = True
-        check_movable(former, self._layout)
-        scheduler = await asyncio.to_thread(former_scheduler, self._layout)
+        check_can_migrate(former, self._layout)
+        scheduler = await asyncio.to_thread(read_legacy_scheduler, self._layout)
         address = await steps.address(place)
         await steps.check(place, address, is_manager=True, ranges=())
         await steps.begin("secure", place)
@@ -156,7 +158,7 @@ class Setup:
         founded = await migration.move(scheduler, target)
         return await self._start("secure", place, address, founded)
 
-    async def wait_followed(self, made: Made) -> tuple[str, ...]:
+    async def wait_for_rejoined_nodes(self, made: CreatedCluster) -> tuple[str, ...]:
         """Wait until all nodes have rejoined; return the names of those missing at timeout."""
         clock = self._steps.clock
         began_s, ready_count = clock.monotonic_s(), 0
@@ -168,20 +170,24 @@ class Setup:
                     if len(nodes) - len(missing) != ready_count:
                         ready_count = len(nodes) - len(missing)
                         self._steps.say(f"{ready_count} of {len(nodes)} machines have certificates")
-                    if not missing or clock.monotonic_s() - began_s > FOLLOWED_WITHIN_S:
+                    if not missing or clock.monotonic_s() - began_s > REJOIN_TIMEOUT_S:
                         return tuple(sorted(node.record.name for node in missing))
                 await clock.sleep(1.0)
 
-    async def _start(self, verb: str, place: Place, address: str, founded: Any) -> Made:
+    async def _start(
+        self, verb: str, place: HostOptions, address: str, founded: Any
+    ) -> CreatedCluster:
         """Start the scheduler and the node of a cluster's first manager."""
         authority: Authority = founded.authority
         admin = self._steps.issued(authority, Identity(IdentityKind.USER, ADMIN))
         await self._steps.start_scheduler(verb, address, admin)
         await self._steps.start_first_node(verb, place, address, authority, admin)
         await self._steps.end()
-        return Made(founded.cluster.cluster_id, address, admin, authority.key.public_key())
+        return CreatedCluster(
+            founded.cluster.cluster_id, address, admin, authority.key.public_key()
+        )
 
-    async def tokens(self, made: Made) -> tuple[str, str]:
+    async def tokens(self, made: CreatedCluster) -> tuple[str, str]:
         """Create a worker token and a manager token, each valid for a day."""
         host = HostPort(made.address, API_PORT)
         tokens = []
@@ -198,11 +204,11 @@ class Setup:
         self,
         host: HostPort,
         text: str,
-        place: Place,
+        place: HostOptions,
         *,
         is_manager: bool,
-        former: Former | None = None,
-    ) -> Joined:
+        former: LegacyNode | None = None,
+    ) -> JoinedNode:
         """Join this host to a cluster, or promote it from worker to manager.
 
         Args:
@@ -219,11 +225,11 @@ class Setup:
         steps = self._steps
         token = Token.parse(text)
         if former is not None:
-            check_movable(former, self._layout, host)
+            check_can_migrate(former, self._layout, host)
         is_known = await asyncio.to_thread(self._is_member_of, token)
         own_cluster_id = ""
         if former is None and not is_known:  # the CA may have been rotated while it was off
-            own_cluster_id = (await asyncio.to_thread(member_of, self._layout)).cluster_id
+            own_cluster_id = (await asyncio.to_thread(read_membership, self._layout)).cluster_id
         is_in_cluster = is_known or bool(own_cluster_id)
         has_scheduler = await asyncio.to_thread(self._layout.scheduler_settings.exists)
         is_promoted = is_in_cluster and is_manager and not has_scheduler
@@ -234,7 +240,7 @@ class Setup:
             if not is_rejoining:
                 await asyncio.to_thread(steps.write_identity, admitted.tls)
                 await steps.services.restart("node")
-                return Joined(admitted.reply.name, is_renewed=True)
+                return JoinedNode(admitted.reply.name, is_renewed=True)
         steps.takes_over = former is not None or is_promoted or is_rejoining
         address = await steps.address(place)
         await steps.check(place, address, is_manager=is_manager, ranges=())
@@ -253,12 +259,12 @@ class Setup:
             await self._become_manager(place, address, keys, admitted)
             schedulers = (str(HostPort(address, API_PORT)), *schedulers)
         elif former is not None:
-            await steps.end_scheduler()
+            await steps.remove_scheduler()
         await asyncio.to_thread(steps.write_identity, admitted.tls)
         await steps.start_node("join", place, address, tuple(dict.fromkeys(schedulers)))
         await steps.wait_joined()
         await steps.end()
-        return Joined(admitted.reply.name, is_manager=is_manager)
+        return JoinedNode(admitted.reply.name, is_manager=is_manager)
 
     def _check_token_kind(self, *, has_keys: bool, is_manager: bool) -> None:
         """Refuse a worker token for a manager; warn about a manager token for a worker."""
@@ -272,11 +278,15 @@ class Setup:
                 "--manager to make it one"
             )
 
-    async def _redeem_token(self, host: HostPort, text: str, place: Place, own: str) -> Admitted:
+    async def _redeem_token(
+        self, host: HostPort, text: str, place: HostOptions, own: str
+    ) -> JoinResult:
         """Exchange the token for a certificate; `cluster_id` is the host's cluster, if any."""
         node_id = await asyncio.to_thread(self._steps.node_id)
         try:
-            return await enter(host, text, node_id=node_id, node_name=place.name, cluster_id=own)
+            return await join_with_token(
+                host, text, node_id=node_id, node_name=place.name, cluster_id=own
+            )
         except FailedPrecondition as error:
             if not own:
                 raise
@@ -287,7 +297,7 @@ class Setup:
                 "cluster, run `dray leave` first",
             ) from error
 
-    async def _is_forgotten(self, place: Place, admitted: Admitted) -> bool:
+    async def _is_forgotten(self, place: HostOptions, admitted: JoinResult) -> bool:
         """Set this manager's etcd data aside if it is no longer a member; return whether it was.
 
         That happens after another manager was restored from a backup, or when its CA has been
@@ -300,7 +310,7 @@ class Setup:
         signer = await asyncio.to_thread(self._store_signer)
         tls = await asyncio.to_thread(self._install_manager_keys, keys, address)
         urls = ",".join(keys.store_urls)
-        name, _ = await asyncio.to_thread(known_as, self._layout)
+        name, _ = await asyncio.to_thread(read_member_identity, self._layout)
         if await asyncio.to_thread(is_member, urls, tls, name or place.name):
             if signer not in ("", signer_id(tls.cert)):  # both still use the old CA
                 await self._steps.services.restart("etcd")
@@ -311,7 +321,7 @@ class Setup:
         )
         await self._steps.services.stop("scheduler")
         await self._steps.services.stop("etcd")
-        await asyncio.to_thread(set_aside, self._layout, "join")
+        await asyncio.to_thread(set_etcd_data_aside, self._layout, "join")
         return True
 
     def _store_signer(self) -> str:
@@ -326,21 +336,21 @@ class Setup:
         layout = self._layout
         layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_file(layout.secrets_key, keys.secrets_key)
-        lineage = Lineage.from_pem(keys.store_authority, keys.store_authority_key)
+        lineage = CaBundle.from_pem(keys.store_authority, keys.store_authority_key)
         write_store_authority(layout, lineage)
         now_unix_s = self._steps.clock.unix_s()
         issue_store_certificate(layout, lineage, address, now_unix_s, keys.store_endorsements)
         return layout.store_identity.read()
 
     async def _become_manager(
-        self, place: Place, address: str, keys: ManagerKeys, admitted: Admitted
+        self, place: HostOptions, address: str, keys: ManagerKeys, admitted: JoinResult
     ) -> None:
         """Add the local etcd to the cluster's, and start a scheduler."""
 
         def prepare() -> tuple[str, Tls]:
             tls = self._install_manager_keys(keys, address)
             urls = ",".join(keys.store_urls)
-            has_data = holds_data(self._layout)
+            has_data = has_etcd_data(self._layout)
             return join_store(urls, tls, place.name, address, has_data=has_data), tls
 
         members, tls = await asyncio.to_thread(prepare)
@@ -360,5 +370,5 @@ class Setup:
             known = x509.load_pem_x509_certificates(files.ca.read_bytes())
         except (OSError, ValueError):
             return False
-        wanted = point_of(token.authority)
-        return any(point_of(certificate.public_key()) == wanted for certificate in known)  # type: ignore[arg-type]
+        wanted = compressed_point(token.authority)
+        return any(compressed_point(certificate.public_key()) == wanted for certificate in known)  # type: ignore[arg-type]

@@ -13,26 +13,26 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.access.authority import Authority, certificate_request, key_pem, new_key
+from dray.access.ca_rotation import CaBundle
 from dray.access.files import write_certificate
 from dray.access.identity import SERVER_NAME, Identity, IdentityKind
-from dray.access.lineage import Lineage
 from dray.access.token import Token
 from dray.addresses import HostPort
 from dray.atomic_files import write_file
-from dray.cli.access.joining import enter
+from dray.cli.access.joining import join_with_token
 from dray.cli.daemons import load_part
-from dray.cli.machine.checks import default_address, findings, report
+from dray.cli.machine.checks import default_address, report, run_preflight_checks
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.live_restore import live_restore
+from dray.cli.machine.live_restore import enable_live_restore
 from dray.cli.machine.settings_files import drop_variables, write_settings
 from dray.cli.machine.store.certificate import (
     issue_store_certificate,
     read_store_authority,
     write_store_authority,
 )
-from dray.cli.machine.store.members import holds_data
+from dray.cli.machine.store.members import has_etcd_data
 from dray.cli.machine.store.settings import store_settings
-from dray.cli.machine.supervision.services import Services, Unattended
+from dray.cli.machine.supervision.services import ForegroundServices, Services
 from dray.client import Client, ClientLimits
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition
@@ -41,17 +41,17 @@ from dray.ports import API_PORT, STORE_PORT
 from dray.tls import Tls
 from dray.views import TokenKind
 
-__all__ = ["Place", "Steps"]
+__all__ = ["HostOptions", "SetupSteps"]
 
 KEY_BYTES: Final = 32
-LOOK_AGAIN_S: Final = 0.2
-BROKEN_S: Final = 15.0  # a daemon that is down for so long will not come up by itself
-READY_WITHIN_S: Final = 300.0  # generous, for slow disks and emulated CPUs
+POLL_INTERVAL_S: Final = 0.2
+DAEMON_DOWN_TIMEOUT_S: Final = 15.0  # a daemon that is down for so long will not come up by itself
+READY_TIMEOUT_S: Final = 300.0  # generous, for slow disks and emulated CPUs
 _LIMITS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class HostOptions:
     """The user's options for this host.
 
     Attributes:
@@ -65,7 +65,7 @@ class Place:
     docker_host: str = "unix:///var/run/docker.sock"
 
 
-class Steps:
+class SetupSteps:
     """The setup steps for one host."""
 
     def __init__(self, layout: Layout, services: Services, say: Callable[[str], None]) -> None:
@@ -79,7 +79,7 @@ class Steps:
 
     # --- before anything is changed ---
 
-    async def address(self, place: Place) -> str:
+    async def address(self, place: HostOptions) -> str:
         """Return this host's advertise address.
 
         Raises:
@@ -96,7 +96,7 @@ class Steps:
 
     async def check(
         self,
-        place: Place,
+        place: HostOptions,
         address: str,
         *,
         is_manager: bool,
@@ -115,7 +115,7 @@ class Steps:
         Raises:
             FailedPrecondition: The message lists all problems.
         """
-        problems = await findings(
+        problems = await run_preflight_checks(
             self.layout,
             advertise=address,
             is_manager=is_manager,
@@ -129,7 +129,7 @@ class Steps:
         if problems and is_new:
             self.say(report(problems))
         services = self.services
-        if isinstance(services, Unattended) and not await services.is_attended():
+        if isinstance(services, ForegroundServices) and not await services.is_supervisor_running():
             raise FailedPrecondition(
                 "there is no systemd here to run the daemons",
                 hint=(
@@ -142,7 +142,7 @@ class Steps:
         """Return whether an earlier attempt or `dray restore` has run, so etcd may be running."""
         layout = self.layout
         is_member = layout.node_settings.exists() or layout.scheduler_settings.exists()
-        return self.unfinished.exists() or (holds_data(layout) and not is_member)
+        return self.unfinished.exists() or (has_etcd_data(layout) and not is_member)
 
     # --- steps ---
 
@@ -151,7 +151,7 @@ class Steps:
         """The marker file that exists while a setup is in progress."""
         return self.layout.settings / "unfinished"
 
-    async def begin(self, verb: str, place: Place) -> None:
+    async def begin(self, verb: str, place: HostOptions) -> None:
         """Write the marker file, and enable Docker's `live-restore`."""
 
         def begin() -> None:
@@ -160,7 +160,7 @@ class Steps:
             write_file(self.unfinished, f"dray {verb}\n".encode())
 
         await asyncio.to_thread(begin)
-        if reason := await live_restore(self.layout, place.docker_host):
+        if reason := await enable_live_restore(self.layout, place.docker_host):
             self.say(f"warning: containers will stop when the Docker Engine restarts: {reason}")
 
     async def end(self) -> None:
@@ -174,12 +174,12 @@ class Steps:
         if not layout.secrets_key.exists():
             write_file(layout.secrets_key, secrets.token_bytes(KEY_BYTES))
         if not layout.store_authority_key.exists():
-            write_store_authority(layout, Lineage(Authority.new(now_unix_s)))
+            write_store_authority(layout, CaBundle(Authority.new(now_unix_s)))
         lineage = read_store_authority(layout)
         issue_store_certificate(layout, lineage, address, now_unix_s)
         return lineage.authority
 
-    async def start_first_store(self, place: Place, address: str) -> HostPort:
+    async def start_first_store(self, place: HostOptions, address: str) -> HostPort:
         """Start a cluster's first etcd member, wait until it listens, and return its address."""
         await self.start_store(store_settings(self.layout, place.name, address))
         store = HostPort(address, STORE_PORT)
@@ -221,7 +221,7 @@ class Steps:
 
         await self.until("scheduler", answers)
 
-    async def end_scheduler(self) -> None:
+    async def remove_scheduler(self) -> None:
         """Stop and remove the scheduler of a host that continues as a worker."""
         await self.services.stop("scheduler")
 
@@ -232,7 +232,7 @@ class Steps:
         await asyncio.to_thread(remove)
 
     async def start_first_node(
-        self, verb: str, place: Place, address: str, authority: Authority, admin: Tls
+        self, verb: str, place: HostOptions, address: str, authority: Authority, admin: Tls
     ) -> None:
         """Start the node of a cluster's first manager, and wait until it is ready."""
         node_id = await asyncio.to_thread(self.node_id)
@@ -268,10 +268,10 @@ class Steps:
             token = Token.new(authority.key.public_key())
             token_ca = token.own_authority(self.clock.unix_s())
             await client.create_token(token_ca.pem, TokenKind.WORKER, uses_max=1)
-        return (await enter(host, token.text, node_id=node_id, node_name=name)).tls
+        return (await join_with_token(host, token.text, node_id=node_id, node_name=name)).tls
 
     async def start_node(
-        self, verb: str, place: Place, address: str, schedulers: Sequence[str]
+        self, verb: str, place: HostOptions, address: str, schedulers: Sequence[str]
     ) -> None:
         """Start the node, with the certificate that this host has."""
         layout = self.layout
@@ -336,7 +336,7 @@ class Steps:
         """Poll `is_done` for a daemon, and then print that it is ready if `is_told` is set.
 
         Raises:
-            FailedPrecondition: It does not run, or is not ready after `READY_WITHIN_S`.
+            FailedPrecondition: It does not run, or is not ready after `READY_TIMEOUT_S`.
         """
         began_s = self.clock.monotonic_s()
         down_since_s = None
@@ -352,21 +352,21 @@ class Steps:
             now_s = self.clock.monotonic_s()
             failure = await self.services.failure(name)
             down_since_s = (down_since_s or now_s) if failure else None
-            if down_since_s is not None and now_s - down_since_s > BROKEN_S:
+            if down_since_s is not None and now_s - down_since_s > DAEMON_DOWN_TIMEOUT_S:
                 raise FailedPrecondition(f"{name} does not run; its last output:\n{failure}")
-            if now_s - began_s > READY_WITHIN_S:
+            if now_s - began_s > READY_TIMEOUT_S:
                 suffix = f": {reason}" if reason else ""
                 raise FailedPrecondition(
-                    f"{name} is not ready after {READY_WITHIN_S / 60:.0f} minutes{suffix}",
+                    f"{name} is not ready after {READY_TIMEOUT_S / 60:.0f} minutes{suffix}",
                     hint="run the command again once the cause is fixed",
                 )
-            await self.clock.sleep(LOOK_AGAIN_S)
+            await self.clock.sleep(POLL_INTERVAL_S)
 
     # --- certificates ---
 
     def node_id(self) -> str:
         """Return this host's permanent node id, creating it on first use."""
-        module: Any = load_part("dray.node.agent.disk.data_folder", "node")
+        module: Any = load_part("dray.node.agent.disk.data_directory", "node")
         node_id: str = module.own_node_id(self.layout.node_data, self.clock.unix_s())
         return node_id
 

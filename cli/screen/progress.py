@@ -12,20 +12,20 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from dray.cli.context import Context
-    from dray.cli.wait.converged import Progress, Standing
+    from dray.cli.wait.converged import Progress, ServiceProgress
 
-__all__ = ["fitting", "shown_progress", "standing_parts"]
+__all__ = ["fit_to_screen", "progress_columns", "progress_display"]
 
 BAR_COLUMNS: Final = 10
 REDRAWS_PER_S: Final = 8
 NOTE_LINES_MAX: Final = 2  # per service while live; the final frame shows all
-ROWS_BESIDE: Final = 4  # the footer, the "and N more" line, and two lines for the shell
+RESERVED_ROWS: Final = 4  # the footer, the "and N more" line, and two lines for the shell
 _INDENT: Final = "    "
 _FOOTER: Final = "Ctrl-C stops waiting; the cluster continues"
 
 
 @contextlib.contextmanager
-def shown_progress(context: Context, progress: Progress) -> Iterator[Callable[[list[str]], None]]:
+def progress_display(context: Context, progress: Progress) -> Iterator[Callable[[list[str]], None]]:
     """Yield the callback that receives the lines of every change.
 
     On a terminal each service has a line that is redrawn in place, with its problems below, and the
@@ -49,7 +49,7 @@ def shown_progress(context: Context, progress: Progress) -> Iterator[Callable[[l
     def draw() -> RenderableType:
         passed_s = None if is_over else clock.monotonic_s() - began_s
         size = (console.width, console.height)
-        return _render_block(progress.standings(), spinner, size, clock.unix_s(), passed_s)
+        return _render_block(progress.service_progress(), spinner, size, clock.unix_s(), passed_s)
 
     with Live(console=console, get_renderable=draw, refresh_per_second=REDRAWS_PER_S) as live:
         try:
@@ -58,7 +58,7 @@ def shown_progress(context: Context, progress: Progress) -> Iterator[Callable[[l
             is_over = True
 
 
-def standing_parts(standing: Standing, now_unix_s: float) -> tuple[str, str, str, str]:
+def progress_columns(standing: ServiceProgress, now_unix_s: float) -> tuple[str, str, str, str]:
     """Return a service's name, bar, count and text; `now_unix_s` is the wall clock."""
     share = standing.done / standing.desired if standing.desired else 0.0
     filled = int(share * BAR_COLUMNS)  # full only when all are
@@ -70,9 +70,9 @@ def standing_parts(standing: Standing, now_unix_s: float) -> tuple[str, str, str
     return standing.service, bar, f"{standing.done}/{standing.desired}", text
 
 
-def fitting(
-    found: Sequence[Standing], columns: int, rows_max: int, note_lines_max: int
-) -> tuple[list[tuple[Standing, list[str]]], int]:
+def fit_to_screen(
+    found: Sequence[ServiceProgress], columns: int, rows_max: int, note_lines_max: int
+) -> tuple[list[tuple[ServiceProgress, list[str]]], int]:
     """Return the services that fit, each with its note lines, and how many are omitted.
 
     Converged services are omitted first.
@@ -97,7 +97,7 @@ def fitting(
     return kept, len(found) - len(kept)
 
 
-def _wrap_problems(standing: Standing, columns: int) -> list[str]:
+def _wrap_problems(standing: ServiceProgress, columns: int) -> list[str]:
     """Return a service's problems, wrapped to the width."""
     width = max(columns - 1, 2 * len(_INDENT))
     return [
@@ -110,7 +110,7 @@ def _wrap_problems(standing: Standing, columns: int) -> list[str]:
 
 
 def _render_block(
-    standings: Sequence[Standing],
+    standings: Sequence[ServiceProgress],
     spinner: RenderableType,
     size: tuple[int, int],
     now_unix_s: float,
@@ -123,8 +123,8 @@ def _render_block(
     columns, lines = size
     is_over = passed_s is None
     limit = len(standings) + lines if is_over else NOTE_LINES_MAX
-    kept, left_out = fitting(standings, columns, max(1, lines - ROWS_BESIDE), limit)
-    parts = [standing_parts(standing, now_unix_s) for standing, _ in kept]
+    kept, left_out = fit_to_screen(standings, columns, max(1, lines - RESERVED_ROWS), limit)
+    parts = [progress_columns(standing, now_unix_s) for standing, _ in kept]
     widths = [max((len(part[column]) for part in parts), default=0) for column in range(3)]
     table = Table.grid(padding=(0, 1, 0, 0))
     table.add_column(width=1)

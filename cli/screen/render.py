@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from rich.console import Console
     from rich.table import Table as RichTable
 
-__all__ = ["PIPE_WIDTH", "grid", "show", "show_plain", "write_table"]
+__all__ = ["PIPE_WIDTH", "show", "show_plain", "to_rich_table", "write_table"]
 
 # The width used for pipes, so that nothing is wrapped or cut for a program.
 PIPE_WIDTH: Final = 10_000
@@ -78,7 +78,7 @@ def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: boo
     """
     lines = _table_lines(table) if width is None else _fit_lines(table, width)
     if lines is None or _line_width(lines) > PIPE_WIDTH:
-        _console(stream, width or PIPE_WIDTH, is_color=is_bold).print(grid(table))
+        _console(stream, width or PIPE_WIDTH, is_color=is_bold).print(to_rich_table(table))
         return
     if is_bold:
         lines[0] = f"\x1b[1m{lines[0]}\x1b[0m"
@@ -133,7 +133,7 @@ def _fit_lines(table: Table, width: int) -> list[str] | None:
 
 
 def _table_lines(table: Table) -> list[str] | None:
-    """Lay a table out as `grid` would without wrapping; None if cells need rich."""
+    """Lay a table out as `to_rich_table` would without wrapping; None if cells need rich."""
     rows = (table.columns, *table.rows)
     everything = "".join(map("".join, rows))
     if "\n" in everything or "\t" in everything:
@@ -164,7 +164,7 @@ def _display_width(text: str) -> int:
     return cell_len(text)
 
 
-def grid(table: Table) -> RichTable:
+def to_rich_table(table: Table) -> RichTable:
     """Return a table as rich draws it."""
     from rich.table import Table as RichTable
     from rich.text import Text

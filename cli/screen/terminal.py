@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from dray.client import Client, ExecSession
     from dray.views import ExecStart
 
-__all__ = ["Terminal", "attached", "terminal_size"]
+__all__ = ["Terminal", "run_attached", "terminal_size"]
 
 INPUT_BYTES_MAX: Final = 32_768  # read at once
 INPUTS_MAX: Final = 64  # queued input chunks; when full, reading pauses
@@ -115,7 +115,7 @@ class Terminal:
             self._inputs.put_nowait(message)
 
 
-async def attached(client: Client, start: ExecStart) -> int:
+async def run_attached(client: Client, start: ExecStart) -> int:
     """Run a command in a container as if it ran here, and return its exit status.
 
     Raises:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.live import Live
 
-__all__ = ["Transfer", "Transfers"]
+__all__ = ["Transfer", "TransferDisplay"]
 
 REDRAWS_PER_S: Final = 8
 NODES_NAMED_MAX: Final = 3
@@ -49,7 +49,7 @@ class Transfer:
         return f"{way} {where}  {amount}"
 
 
-class Transfers:
+class TransferDisplay:
     """The progress display for all image transfers of a command."""
 
     def __init__(self, stream: TextIO, *, is_color: bool = True) -> None:

@@ -14,7 +14,7 @@ from dray.volume_archive.entries import Entry, Kind, digest_content
 from dray.volume_archive.layout import checksum_block
 from dray.volume_archive.reader import ArchiveReader
 
-__all__ = ["Backup", "publish", "read_backup", "read_entries", "seal"]
+__all__ = ["Backup", "finalize_backup", "publish", "read_backup", "read_entries"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +55,7 @@ def read_entries(path: Path) -> Iterator[Entry]:
             )
 
 
-def seal(file: IO[bytes], path: Path) -> Backup:
+def finalize_backup(file: IO[bytes], path: Path) -> Backup:
     """Flush a new backup and read it back; add a checksum if the node has sent none."""
     file.flush()
     backup = read_backup(path)

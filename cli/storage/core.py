@@ -14,19 +14,19 @@ if TYPE_CHECKING:
     from dray.views import StorageAnswer, StoredImage, StoredVolume
 
 __all__ = [
-    "NAMELESS",
+    "UNTAGGED_NAME",
+    "NodePrunePlan",
     "PlacedImage",
     "PlacedVolume",
-    "Prune",
+    "find_volumes_by_name",
     "images_by_name",
     "is_anonymous",
-    "pruned",
-    "shown_name",
-    "volumes_named",
+    "plan_prune",
+    "volume_display_name",
     "volumes_of",
 ]
 
-NAMELESS: Final = "<none>"
+UNTAGGED_NAME: Final = "<none>"
 _ANONYMOUS: Final = re.compile(r"[0-9a-f]{64}")
 
 
@@ -69,7 +69,7 @@ def images_by_name(
     copies_by_tag: dict[tuple[str, str], list[tuple[str, StoredImage]]] = {}
     for node, storage in nodes.items():
         for image in storage.images:
-            for name in image.tags or (NAMELESS,):
+            for name in image.tags or (UNTAGGED_NAME,):
                 copies_by_tag.setdefault((name, image.image_id), []).append((node, image))
     services_by_image: dict[str, list[str]] = {}
     for service, names in (wanted or {}).items():
@@ -105,7 +105,8 @@ def volumes_of(
         if project in ("", volume.project) and (is_all or not is_anonymous(volume))
     ]
     return sorted(
-        placed, key=lambda item: (not item.volume.project, shown_name(item.volume), item.node)
+        placed,
+        key=lambda item: (not item.volume.project, volume_display_name(item.volume), item.node),
     )
 
 
@@ -114,23 +115,25 @@ def is_anonymous(volume: StoredVolume) -> bool:
     return not volume.project and _ANONYMOUS.fullmatch(volume.name) is not None
 
 
-def shown_name(volume: StoredVolume) -> str:
+def volume_display_name(volume: StoredVolume) -> str:
     """Return a volume's display name: PROJECT/KEY, or Docker's name if it is not dray's."""
     return f"{volume.project}/{volume.key}" if volume.project else volume.name
 
 
-def volumes_named(name: str, nodes: Mapping[str, StorageAnswer]) -> list[tuple[str, StoredVolume]]:
+def find_volumes_by_name(
+    name: str, nodes: Mapping[str, StorageAnswer]
+) -> list[tuple[str, StoredVolume]]:
     """Return the volumes with this display name or Docker name, each with its node."""
     return [
         (node, volume)
         for node, storage in nodes.items()
         for volume in storage.volumes
-        if name in (volume.name, shown_name(volume))
+        if name in (volume.name, volume_display_name(volume))
     ]
 
 
 @dataclass(frozen=True, slots=True)
-class Prune:
+class NodePrunePlan:
     """The items to prune from one node.
 
     Attributes:
@@ -161,13 +164,13 @@ class Prune:
         )
 
 
-def pruned(
+def plan_prune(
     nodes: Mapping[str, StorageAnswer],
     needed: Iterable[str],
     *,
     is_all: bool,
     with_volumes: bool = False,
-) -> list[Prune]:
+) -> list[NodePrunePlan]:
     """Return the items to prune from each node that has any.
 
     Images that containers use are kept, even if the containers have exited.
@@ -192,7 +195,7 @@ def pruned(
             if with_volumes and not volume.users and parse_anonymous_key(volume.key)
         )
         if images or volumes or storage.build_cache_bytes:
-            prunes.append(Prune(node, images, storage.build_cache_bytes or 0, volumes))
+            prunes.append(NodePrunePlan(node, images, storage.build_cache_bytes or 0, volumes))
     return prunes
 
 

@@ -11,18 +11,18 @@ from dray.images import copy_reference
 from dray.views import StorageRemoval
 
 if TYPE_CHECKING:
-    from dray.cli.storage.core import Prune
+    from dray.cli.storage.core import NodePrunePlan
     from dray.client import Client
 
 __all__ = ["needed_images", "remove_unused"]
 
-AT_ONCE: Final = 16  # services whose revisions are asked for, and nodes that remove
+CONCURRENT_REQUESTS_MAX: Final = 16  # services whose revisions are asked for, and nodes that remove
 
 
 async def needed_images(client: Client) -> frozenset[str]:
     """Return the images of all services and of the revisions that they can go back to."""
     services = (await client.list_services()).services
-    semaphore = asyncio.Semaphore(AT_ONCE)
+    semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
 
     async def of(project: str, service: str) -> list[str]:
         async with semaphore:
@@ -39,12 +39,12 @@ async def needed_images(client: Client) -> frozenset[str]:
     return frozenset(name for references in names for name in references)
 
 
-async def remove_unused(client: Client, prunes: Sequence[Prune]) -> list[str]:
+async def remove_unused(client: Client, prunes: Sequence[NodePrunePlan]) -> list[str]:
     """Remove the planned items; return a message for each that could not be removed."""
-    semaphore = asyncio.Semaphore(AT_ONCE)
+    semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
     problems: list[str] = []
 
-    async def on(prune: Prune) -> None:
+    async def on(prune: NodePrunePlan) -> None:
         volumes = tuple(volume.name for volume in prune.volumes)
         removal = StorageRemoval(prune.names, volumes=volumes, build_cache=prune.cache_bytes > 0)
         async with semaphore:

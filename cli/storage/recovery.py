@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from dray.cli.connection import connected, tell_warnings
+from dray.cli.connection import connected, print_warnings
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.client import Write
@@ -46,7 +46,7 @@ async def recover(
                 f"{plan.previous_node}?"
             )
         reply = await client.recover_volume(project, volume, node=source)
-    tell_warnings(context, reply.header)
+    print_warnings(context, reply.header)
     if source:
         print(f"{name} uses the copy on {source} now", file=context.out)
     else:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.storage.asking import Found, ask_nodes
+from dray.cli.storage.inventory import StorageInventory, fetch_inventory
 from dray.errors import DrayError
 
 if TYPE_CHECKING:
@@ -17,19 +17,19 @@ __all__ = ["compare_volumes", "list_volumes"]
 TIMEOUT_S: Final = 15.0  # a hung engine must not hold up the removal
 
 
-async def list_volumes(client: Client) -> Found:
+async def list_volumes(client: Client) -> StorageInventory:
     """Return the nodes' storage; a failure does not stop the removal."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            return await ask_nodes(client)
+            return await fetch_inventory(client)
     except TimeoutError:
-        return Found({}, (f"a node did not list its volumes within {TIMEOUT_S:g} s",))
+        return StorageInventory({}, (f"a node did not list its volumes within {TIMEOUT_S:g} s",))
     except DrayError as error:
-        return Found({}, (error.message,))
+        return StorageInventory({}, (error.message,))
 
 
 def compare_volumes(
-    project: str, requested: Collection[str], before: Found, after: Found
+    project: str, requested: Collection[str], before: StorageInventory, after: StorageInventory
 ) -> tuple[int, list[str]]:
     """Return how many of a project's volumes are gone, and a note on each that is not.
 

@@ -16,7 +16,13 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
 from dray.cli.exit_status import UsageError
-from dray.cli.storage.backup_files import Backup, publish, read_backup, read_entries, seal
+from dray.cli.storage.backup_files import (
+    Backup,
+    finalize_backup,
+    publish,
+    read_backup,
+    read_entries,
+)
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, InvalidRequest
 from dray.views import CopyOptions, StorageRemoval, TaskTarget
 from dray.volume_archive.entries import MANIFEST_HEADER, Entry, compare_manifests, display_path
@@ -27,7 +33,7 @@ if TYPE_CHECKING:
 
 __all__ = ["check_backup", "check_node", "copy", "discard", "restore", "save"]
 
-PIECE_BYTES: Final = 1_048_576
+CHUNK_BYTES: Final = 1_048_576
 _CONTENT: Final = "/."  # of the volume, without a directory around it
 _UNDELETABLE: Final = frozenset({"schg", "sappnd"})  # immutable, append only
 
@@ -89,7 +95,7 @@ async def save(
         await asyncio.to_thread(partial.touch, 0o600, exist_ok=False)
         with await asyncio.to_thread(partial.open, "wb") as file:
             await _download(client, _archive_of(volume), file)
-            backup = await asyncio.to_thread(seal, file, partial)
+            backup = await asyncio.to_thread(finalize_backup, file, partial)
         warning = await _verify_backup(client, volume, partial, backup, is_in_use=is_in_use)
         await asyncio.to_thread(publish, partial, path)
     finally:
@@ -128,7 +134,7 @@ async def restore(client: Client, volume: VolumeTarget, path: Path) -> None:
 
     async def pieces() -> AsyncIterator[bytes]:
         with await asyncio.to_thread(path.open, "rb") as file:
-            while piece := await asyncio.to_thread(file.read, PIECE_BYTES):
+            while piece := await asyncio.to_thread(file.read, CHUNK_BYTES):
                 yield piece
 
     await client.copy_to_task(_replacement_of(volume), pieces())

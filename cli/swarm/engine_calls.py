@@ -6,20 +6,20 @@ import json
 from typing import Any
 from urllib.parse import urlencode
 
-from dray.cli.docker_api.core.requests import part, text
+from dray.cli.docker_api.core.requests import get_object, get_string
 from dray.cli.docker_api.core.values import Json
 from dray.cli.docker_api.engine import Engine
 from dray.errors import FailedPrecondition, InvalidRequest
 
-__all__ = ["ask_engine", "container_of", "query", "tasks_of", "tell_engine"]
+__all__ = ["container_of", "request_json", "request_raw", "tasks_of", "with_query"]
 
 
-def query(path: str, **values: str) -> str:
+def with_query(path: str, **values: str) -> str:
     """Return a path with a query."""
     return f"{path}?{urlencode(values)}"
 
 
-async def tell_engine(
+async def request_raw(
     engine: Engine, method: str, uri: str, body: Json | bytes | None = None
 ) -> bytes:
     """Send a request and return the raw response body.
@@ -31,7 +31,7 @@ async def tell_engine(
     reply = await engine.ask(method, uri, body=sent)
     if reply.status < 400:
         return reply.body
-    message = text(reply.json(), "message")
+    message = get_string(reply.json(), "message")
     if reply.status == 503 and "swarm" in message.lower():
         raise FailedPrecondition(
             "this machine's engine is not a manager of a Docker Swarm",
@@ -40,18 +40,18 @@ async def tell_engine(
     raise InvalidRequest(f"the Docker Engine refuses {method} {uri.partition('?')[0]}: {message}")
 
 
-async def ask_engine(engine: Engine, method: str, uri: str, body: Json | None = None) -> Any:
-    """Send a request and return the JSON response, or None if empty. Raises as `tell_engine`."""
-    response = await tell_engine(engine, method, uri, body)
+async def request_json(engine: Engine, method: str, uri: str, body: Json | None = None) -> Any:
+    """Send a request and return the JSON response, or None if empty. Raises as `request_raw`."""
+    response = await request_raw(engine, method, uri, body)
     return json.loads(response) if response.strip() else None
 
 
 async def tasks_of(engine: Engine, *services: str) -> list[Json]:
     """Return the tasks of services, including removed services whose tasks are still stopping."""
-    tasks = await ask_engine(engine, "GET", "/tasks") or []
-    return [task for task in tasks if text(task, "ServiceID") in services]
+    tasks = await request_json(engine, "GET", "/tasks") or []
+    return [task for task in tasks if get_string(task, "ServiceID") in services]
 
 
 def container_of(task: Json) -> str:
     """Return the id of a task's container; empty: it has none yet."""
-    return text(part(part(task, "Status"), "ContainerStatus"), "ContainerID")
+    return get_string(get_object(get_object(task, "Status"), "ContainerStatus"), "ContainerID")

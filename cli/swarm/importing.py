@@ -11,11 +11,17 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.docker_api.cluster import Cluster
 from dray.cli.docker_api.core.names import known_names
 from dray.cli.swarm.core.compose_files import entry_name, stack_files
-from dray.cli.swarm.core.listing import Listing, Stack, stacks
-from dray.cli.swarm.core.machines import machines
-from dray.cli.swarm.core.plan import Plan, StackMove, WrittenStack, ended_services, plan_of
-from dray.cli.swarm.core.written import objections, placed_services
-from dray.cli.swarm.folder import (
+from dray.cli.swarm.core.file_checks import find_file_problems, placed_services
+from dray.cli.swarm.core.listing import Stack, SwarmSnapshot, group_into_stacks
+from dray.cli.swarm.core.node_mapping import match_nodes
+from dray.cli.swarm.core.plan import (
+    Plan,
+    StackMigration,
+    WrittenStack,
+    ended_services,
+    plan_migration,
+)
+from dray.cli.swarm.output_directory import (
     COMPOSE_NAME,
     is_changed,
     load_stack,
@@ -58,7 +64,7 @@ class MovedStep:
 
 async def make_plan(
     folder: Path, context: Context, engine: Engine, nodes: Sequence[Node]
-) -> tuple[Listing, Plan]:
+) -> tuple[SwarmSnapshot, Plan]:
     """Read the Swarm, write its files except those that the user changed, and return the plan.
 
     Args:
@@ -75,10 +81,10 @@ async def make_plan(
 
 
 def _write_files_and_plan(
-    folder: Path, context: Context, listing: Listing, nodes: Sequence[Node]
+    folder: Path, context: Context, listing: SwarmSnapshot, nodes: Sequence[Node]
 ) -> Plan:
-    known = machines(listing.nodes, nodes)
-    all_stacks = stacks(listing.services)
+    known = match_nodes(listing.nodes, nodes)
+    all_stacks = group_into_stacks(listing.services)
     environment = dict(context.settings.environment)
     dray_only_nodes = sorted(
         {machine.record.name for machine in nodes} - {machine.name for machine in known}
@@ -99,7 +105,7 @@ def _write_files_and_plan(
             for path in write_stack(folder, stack.project, files, digests):
                 context.warn(f"{path} is kept: it differs from what the Swarm has now")
         written[stack.project] = _read_back(file, stack, ended, environment)
-    plan = plan_of(listing, all_stacks, known, written)
+    plan = plan_migration(listing, all_stacks, known, written)
     write_plan(folder, plan, digests)
     return plan
 
@@ -110,14 +116,14 @@ def _read_back(
     """Load a stack's file as it is on disk, since the user may have edited it."""
     loaded = load_stack(file, environment)
     awaited = [name for name in stack.services if name not in ended]
-    problems = objections(loaded, stack.project, awaited)
+    problems = find_file_problems(loaded, stack.project, awaited)
     if isinstance(loaded, Rejected):
         return WrittenStack(str(file), problems=problems)
     secrets = tuple(sorted(secret.name for secret in loaded.project.secrets if secret.external))
     return WrittenStack(str(file), secrets, problems, placed_services(loaded.project))
 
 
-def chosen_steps(plan: Plan, names: Collection[str]) -> tuple[tuple[StackMove, ...], ...]:
+def chosen_steps(plan: Plan, names: Collection[str]) -> tuple[tuple[StackMigration, ...], ...]:
     """Return the steps of the named stacks; none named: all steps.
 
     Raises:
@@ -147,9 +153,9 @@ def chosen_steps(plan: Plan, names: Collection[str]) -> tuple[tuple[StackMove, .
 
 
 async def apply_plan(
-    listing: Listing,
+    listing: SwarmSnapshot,
     plan: Plan,
-    steps: Sequence[Sequence[StackMove]],
+    steps: Sequence[Sequence[StackMigration]],
     context: Context,
     engine: Engine,
     clock: Clock,
@@ -160,20 +166,20 @@ async def apply_plan(
     Raises:
         DrayError: A step failed; it and all later steps stay on the Swarm.
     """
-    from dray.cli.swarm.moving import Mover
+    from dray.cli.swarm.migration import Migrator
     from dray.cli.swarm.swarm_services import SwarmServices
 
     cluster, swarm = Cluster(context, clock), SwarmServices(engine, clock, timeout_s)
     try:
         async with cluster.client() as client:
             await _check_nodes(client)
-            await Mover(swarm, client, context, clock, timeout_s).prepare(plan)
+            await Migrator(swarm, client, context, clock, timeout_s).prepare(plan)
         for step in steps:
             projects = tuple(stack.project for stack in step)
             context.warn(f"moving {', '.join(projects)}")
             async with cluster.client() as client:
                 await _import_secrets(listing, step, cluster, client, engine, clock)
-                mover = Mover(swarm, client, context, clock, timeout_s)
+                mover = Migrator(swarm, client, context, clock, timeout_s)
                 pause_s = await mover.move(step)
             yield MovedStep(projects, pause_s)
     finally:
@@ -190,21 +196,21 @@ async def _check_nodes(client: Client) -> None:
 
 
 async def _import_secrets(
-    listing: Listing,
-    step: Sequence[StackMove],
+    listing: SwarmSnapshot,
+    step: Sequence[StackMigration],
     cluster: Cluster,
     client: Client,
     engine: Engine,
     clock: Clock,
 ) -> None:
     """Give the cluster the secrets that a step needs and that it has not yet."""
-    from dray.cli.swarm.secrets import handed_over
+    from dray.cli.swarm.secrets import extract_secrets
 
     existing = known_names(stored.spec for stored in await cluster.projects(client))["secrets"]
     needed = {name for stack in step for name in stack.secrets} - existing.keys()
     listed = [secret for secret in listing.secrets if entry_name(secret) in needed]
     if not listed:
         return
-    contents = await handed_over(engine, clock, listed)
+    contents = await extract_secrets(engine, clock, listed)
     secrets = tuple(SecretSpec(name, name, content=content) for name, content in contents.items())
     await client.apply_project(ProjectSpec(SECRETS_PROJECT, secrets=secrets), is_partial=True)

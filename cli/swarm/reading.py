@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from dray.cli.docker_api.core.requests import part, parts, text
+from dray.cli.docker_api.core.requests import get_object, get_objects, get_string
 from dray.cli.docker_api.core.values import Json
 from dray.cli.docker_api.engine import Engine
-from dray.cli.swarm.core.held import as_before, homes_before, is_held
-from dray.cli.swarm.core.listing import Listing
-from dray.cli.swarm.engine_calls import ask_engine
+from dray.cli.swarm.core.listing import SwarmSnapshot
+from dray.cli.swarm.core.suspension import is_suspended, original_service, saved_data_nodes
+from dray.cli.swarm.engine_calls import request_json
 
 __all__ = ["read_swarm"]
 
@@ -26,57 +26,61 @@ _NETWORK_FILE_SYSTEMS: Final = frozenset(
 _PREDEFINED_NETWORKS: Final = ("host", "none", "bridge")  # each engine has them; a Swarm lists none
 
 
-async def read_swarm(engine: Engine) -> Listing:
+async def read_swarm(engine: Engine) -> SwarmSnapshot:
     """Return a snapshot of the Swarm's objects.
 
     Raises:
         DrayError: This host is no manager of one, or its engine does not respond.
     """
-    services = await ask_engine(engine, "GET", "/services") or []
+    services = await request_json(engine, "GET", "/services") or []
     networks = await _networks(engine, services)
-    return Listing(
+    return SwarmSnapshot(
         services=tuple(
-            _name_predefined_networks(as_before(service), networks) for service in services
+            _name_predefined_networks(original_service(service), networks) for service in services
         ),
         held={
-            text(service, "ID"): homes_before(service) for service in services if is_held(service)
+            get_string(service, "ID"): saved_data_nodes(service)
+            for service in services
+            if is_suspended(service)
         },
-        tasks=tuple(await ask_engine(engine, "GET", "/tasks") or ()),
-        nodes=tuple(await ask_engine(engine, "GET", "/nodes") or ()),
+        tasks=tuple(await request_json(engine, "GET", "/tasks") or ()),
+        nodes=tuple(await request_json(engine, "GET", "/nodes") or ()),
         networks=tuple(networks.values()),
-        configs=tuple(await ask_engine(engine, "GET", "/configs") or ()),
-        secrets=tuple(await ask_engine(engine, "GET", "/secrets") or ()),
-        network_folders=await asyncio.to_thread(_network_mount_points),
+        configs=tuple(await request_json(engine, "GET", "/configs") or ()),
+        secrets=tuple(await request_json(engine, "GET", "/secrets") or ()),
+        network_mount_points=await asyncio.to_thread(_network_mount_points),
     )
 
 
 async def _networks(engine: Engine, services: list[Json]) -> dict[str, Json]:
     """Return the Swarm's networks by id, also those that it does not list."""
-    listed = await ask_engine(engine, "GET", "/networks")
+    listed = await request_json(engine, "GET", "/networks")
     networks = {
-        text(network, "Id"): network for network in listed if text(network, "Scope") == "swarm"
+        get_string(network, "Id"): network
+        for network in listed
+        if get_string(network, "Scope") == "swarm"
     }
     for service in services:
-        for attached in parts(_template(service), "Networks"):
-            target = text(attached, "Target")
+        for attached in get_objects(_template(service), "Networks"):
+            target = get_string(attached, "Target")
             if target not in networks:
                 uri = f"/networks/{quote(target, safe='')}"
-                networks[target] = await ask_engine(engine, "GET", uri)
+                networks[target] = await request_json(engine, "GET", uri)
     return networks
 
 
 def _template(service: Json) -> Json:
-    return part(part(service, "Spec"), "TaskTemplate")
+    return get_object(get_object(service, "Spec"), "TaskTemplate")
 
 
 def _name_predefined_networks(service: Json, networks: dict[str, Json]) -> Json:
     """Return a service in which an engine's own network has its name, in place of an id."""
     template = _template(service)
     targets = []
-    for attached in parts(template, "Networks"):
-        name = text(networks[text(attached, "Target")], "Name")
+    for attached in get_objects(template, "Networks"):
+        name = get_string(networks[get_string(attached, "Target")], "Name")
         targets.append(attached | {"Target": name} if name in _PREDEFINED_NETWORKS else attached)
-    spec = part(service, "Spec") | {"TaskTemplate": template | {"Networks": targets}}
+    spec = get_object(service, "Spec") | {"TaskTemplate": template | {"Networks": targets}}
     return service | {"Spec": spec}
 
 

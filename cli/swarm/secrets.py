@@ -17,21 +17,21 @@ from collections.abc import AsyncGenerator, Collection, Mapping
 from pathlib import Path
 from typing import Final
 
-from dray.cli.docker_api.core.answers.log_frames import standard_output
-from dray.cli.docker_api.core.requests import part, text
+from dray.cli.docker_api.core.answers.log_frames import extract_stdout
+from dray.cli.docker_api.core.requests import get_object, get_string
 from dray.cli.docker_api.core.values import Json
 from dray.cli.docker_api.engine import Engine
 from dray.cli.swarm.engine_calls import (
-    ask_engine,
     container_of,
-    query,
+    request_json,
+    request_raw,
     tasks_of,
-    tell_engine,
+    with_query,
 )
 from dray.clock import Clock
 from dray.errors import DeadlineExceeded, FailedPrecondition
 
-__all__ = ["handed_over"]
+__all__ = ["extract_secrets"]
 
 _TASK_LIFETIME_S: Final = 120  # it then exits, in case this command cannot remove it
 _START_TIMEOUT_S: Final = 60.0
@@ -41,7 +41,7 @@ _CAT: Final = "/usr/bin/cat"
 _SLEEP: Final = "/usr/bin/sleep"
 
 
-async def handed_over(
+async def extract_secrets(
     engine: Engine, clock: Clock, listed: Collection[Json]
 ) -> Mapping[str, bytes]:
     """Return the contents of secrets by name.
@@ -54,10 +54,10 @@ async def handed_over(
     Raises:
         DrayError: The engine refuses, or the Swarm runs nothing on this host.
     """
-    info = part(await ask_engine(engine, "GET", "/info"), "Swarm")
-    node = text(info, "NodeID")
-    node_spec = part(await ask_engine(engine, "GET", f"/nodes/{node}"), "Spec")
-    if text(node_spec, "Availability") != "active":
+    info = get_object(await request_json(engine, "GET", "/info"), "Swarm")
+    node = get_string(info, "NodeID")
+    node_spec = get_object(await request_json(engine, "GET", f"/nodes/{node}"), "Spec")
+    if get_string(node_spec, "Availability") != "active":
         raise FailedPrecondition(
             "secrets can only be read by a task of the Swarm on this machine, and the Swarm "
             "starts none here",
@@ -66,7 +66,10 @@ async def handed_over(
                 "update --availability active`"
             ),
         )
-    names = {text(secret, "ID"): text(part(secret, "Spec"), "Name") for secret in listed}
+    names = {
+        get_string(secret, "ID"): get_string(get_object(secret, "Spec"), "Name")
+        for secret in listed
+    }
     directories = await asyncio.to_thread(_system_directories)
     spec = _helper_service_spec(node, names, directories)
     async with (
@@ -101,12 +104,12 @@ async def _temporary_image(
             archive.addfile(entry)
     name = f"dray-import:{secrets.token_hex(8)}"
     repository, _, tag = name.partition(":")
-    uri = query("/images/create", fromSrc="-", repo=repository, tag=tag)
-    await tell_engine(engine, "POST", uri, buffer.getvalue())
+    uri = with_query("/images/create", fromSrc="-", repo=repository, tag=tag)
+    await request_raw(engine, "POST", uri, buffer.getvalue())
     try:
-        yield text(await ask_engine(engine, "GET", f"/images/{name}/json"), "Id")
+        yield get_string(await request_json(engine, "GET", f"/images/{name}/json"), "Id")
     finally:
-        await ask_engine(engine, "DELETE", query(f"/images/{name}", force="1"))
+        await request_json(engine, "DELETE", with_query(f"/images/{name}", force="1"))
 
 
 def _helper_service_spec(
@@ -152,11 +155,11 @@ async def _temporary_service(
 ) -> AsyncGenerator[str, None]:
     """Create a one-task service, yield its container's id, and remove it afterwards."""
     spec["TaskTemplate"]["ContainerSpec"]["Image"] = image
-    service_id = text(await ask_engine(engine, "POST", "/services/create", spec), "ID")
+    service_id = get_string(await request_json(engine, "POST", "/services/create", spec), "ID")
     try:
         yield await _wait_for_container(engine, clock, service_id)
     finally:
-        await ask_engine(engine, "DELETE", f"/services/{service_id}")
+        await request_json(engine, "DELETE", f"/services/{service_id}")
         await _wait_until_gone(engine, clock, service_id)
 
 
@@ -166,11 +169,15 @@ async def _wait_for_container(engine: Engine, clock: Clock, service: str) -> str
     reason = "no task has started"
     while clock.monotonic_s() < deadline_s:
         for task in await tasks_of(engine, service):
-            status = part(task, "Status")
-            reason = text(status, "Err") or text(status, "Message") or text(status, "State")
-            if text(status, "State") == "running":
+            status = get_object(task, "Status")
+            reason = (
+                get_string(status, "Err")
+                or get_string(status, "Message")
+                or get_string(status, "State")
+            )
+            if get_string(status, "State") == "running":
                 return container_of(task)
-            if text(status, "State") in ("failed", "rejected", "complete"):
+            if get_string(status, "State") in ("failed", "rejected", "complete"):
                 raise FailedPrecondition(f"cannot read the Swarm's secrets: {reason}")
         await clock.sleep(_POLL_INTERVAL_S)
     raise DeadlineExceeded(
@@ -188,10 +195,10 @@ async def _wait_until_gone(engine: Engine, clock: Clock, service: str) -> None:
 async def _read_file(engine: Engine, container: str, path: str) -> bytes:
     """Return a file's content in a container."""
     request = {"AttachStdout": True, "AttachStderr": True, "User": "0", "Cmd": [_CAT, path]}
-    created = await ask_engine(engine, "POST", f"/containers/{container}/exec", request)
-    uri = f"/exec/{text(created, 'Id')}"
+    created = await request_json(engine, "POST", f"/containers/{container}/exec", request)
+    uri = f"/exec/{get_string(created, 'Id')}"
     stream = await engine.ask("POST", f"{uri}/start", body=b'{"Detach": false, "Tty": false}')
-    status = (await ask_engine(engine, "GET", f"{uri}/json")).get("ExitCode")
+    status = (await request_json(engine, "GET", f"{uri}/json")).get("ExitCode")
     if stream.status >= 400 or status != 0:
         raise FailedPrecondition(f"a secret cannot be read at {path}: status {status}")
-    return standard_output(stream.body)
+    return extract_stdout(stream.body)

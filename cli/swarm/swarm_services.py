@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, Final
 
-from dray.cli.docker_api.core.requests import part, text
+from dray.cli.docker_api.core.requests import get_object, get_string
 from dray.cli.docker_api.core.values import Json
 from dray.cli.docker_api.engine import Engine
-from dray.cli.swarm.core.data import data_of, home_constraints
-from dray.cli.swarm.core.held import as_before, is_held, stopped_spec
-from dray.cli.swarm.engine_calls import ask_engine, query, tasks_of
+from dray.cli.swarm.core.local_data import data_constraints, find_service_data
+from dray.cli.swarm.core.suspension import is_suspended, original_service, stopped_spec
+from dray.cli.swarm.engine_calls import request_json, tasks_of, with_query
 from dray.cli.swarm.reading import read_swarm
 from dray.clock import Clock
 from dray.errors import DeadlineExceeded
@@ -40,17 +40,17 @@ class SwarmServices:
         """
         listing = await read_swarm(self._engine)
         for service in await self._fetch(services):
-            if not is_held(service):
-                homes = data_of(service, listing).homes
-                pins = home_constraints(service, listing)
-                await self._update(service, stopped_spec(part(service, "Spec"), homes, pins))
+            if not is_suspended(service):
+                homes = find_service_data(service, listing).homes
+                pins = data_constraints(service, listing)
+                await self._update(service, stopped_spec(get_object(service, "Spec"), homes, pins))
         await self._wait_until_stopped(services)
 
     async def start_again(self, services: Collection[str]) -> None:
         """Restore stopped services to their saved specs."""
         for service in await self._fetch(services):
-            if is_held(service):
-                await self._update(service, part(as_before(service), "Spec"))
+            if is_suspended(service):
+                await self._update(service, get_object(original_service(service), "Spec"))
 
     async def remove(self, services: Collection[str]) -> None:
         """Remove services, and wait until their tasks have stopped.
@@ -59,27 +59,28 @@ class SwarmServices:
             DeadlineExceeded: Some tasks are still running.
         """
         for service in await self._fetch(services):
-            await ask_engine(self._engine, "DELETE", f"/services/{text(service, 'ID')}")
+            await request_json(self._engine, "DELETE", f"/services/{get_string(service, 'ID')}")
         await self._wait_until_stopped(services)
 
     async def _fetch(self, services: Collection[str]) -> list[Json]:
-        listed: list[Any] = await ask_engine(self._engine, "GET", "/services") or []
-        return [service for service in listed if text(service, "ID") in services]
+        listed: list[Any] = await request_json(self._engine, "GET", "/services") or []
+        return [service for service in listed if get_string(service, "ID") in services]
 
     async def _update(self, service: Json, spec: Json) -> None:
-        version = part(service, "Version").get("Index", 0)
-        uri = query(f"/services/{text(service, 'ID')}/update", version=str(version))
-        await ask_engine(self._engine, "POST", uri, spec)
+        version = get_object(service, "Version").get("Index", 0)
+        uri = with_query(f"/services/{get_string(service, 'ID')}/update", version=str(version))
+        await request_json(self._engine, "POST", uri, spec)
 
     async def _wait_until_stopped(self, services: Collection[str]) -> None:
         deadline_s = self._clock.monotonic_s() + self._timeout_s
         while running := [
             task
             for task in await tasks_of(self._engine, *services)
-            if text(task, "NodeID") and text(part(task, "Status"), "State") not in _FINISHED_STATES
+            if get_string(task, "NodeID")
+            and get_string(get_object(task, "Status"), "State") not in _FINISHED_STATES
         ]:
             if self._clock.monotonic_s() >= deadline_s:
-                node = text(running[0], "NodeID")
+                node = get_string(running[0], "NodeID")
                 raise DeadlineExceeded(
                     f"{len(running)} tasks of the Swarm have not stopped after {self._timeout_s:g} "
                     f"s, one of them on its node {node}",

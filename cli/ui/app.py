@@ -16,19 +16,28 @@ from textual.geometry import Region
 from textual.strip import Strip
 from textual.widget import Widget
 
-from dray.cli.ui.changing import carry_out, planned
-from dray.cli.ui.core.effects import Carry, Copy, Effect, Plan, Quit, Run, Save, Shell
-from dray.cli.ui.core.frame import frame
+from dray.cli.ui.apply_changes import apply_change, preview_change
+from dray.cli.ui.core.effects import (
+    ApplyChange,
+    Copy,
+    Effect,
+    PreviewChange,
+    Quit,
+    RunCommand,
+    Save,
+    Shell,
+)
+from dray.cli.ui.core.frame import render_frame
 from dray.cli.ui.core.session import Explanation
-from dray.cli.ui.core.spans import LOOKS, Line
-from dray.cli.ui.core.usage import SAMPLE_S
-from dray.cli.ui.sources import Sources, explained, fill
+from dray.cli.ui.core.spans import TONE_STYLES, Line
+from dray.cli.ui.core.usage import SAMPLE_INTERVAL_S
+from dray.cli.ui.sources import Sources, fetch_explanation, load_page
 from dray.clock import Clock, SystemClock
 from dray.errors import DrayError
 from dray.views import ExecStart
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.changes import Change, Question
+    from dray.cli.ui.core.changes import Change, Confirmation
     from dray.cli.ui.core.pages import Page
     from dray.cli.ui.core.session import Session
     from dray.client import Client
@@ -36,14 +45,14 @@ if TYPE_CHECKING:
 
 __all__ = ["ClusterApp"]
 
-REFRESH_S: Final = 0.5  # for cluster changes; keys redraw immediately
-GATHER_S: Final = 0.05
-EXPLAINED_S: Final = 5.0  # an explanation is cached this long
+REFRESH_INTERVAL_S: Final = 0.5  # for cluster changes; keys redraw immediately
+REDRAW_DELAY_S: Final = 0.05
+EXPLANATION_TTL_S: Final = 5.0  # an explanation is cached this long
 WHEEL_ROWS: Final = 3
-SHELL: Final = ("sh", "-c", "command -v bash >/dev/null && exec bash; exec sh")
-NO_SHELL: Final = 126  # this status or higher: the engine could not run it
+SHELL_COMMAND: Final = ("sh", "-c", "command -v bash >/dev/null && exec bash; exec sh")
+EXEC_FAILED_STATUS: Final = 126  # this status or higher: the engine could not run it
 
-_STYLES: Final = {tone: Style.parse(look) for tone, look in LOOKS.items()}
+_STYLES: Final = {tone: Style.parse(look) for tone, look in TONE_STYLES.items()}
 _SELECTED: Final = Style(reverse=True)
 _COLORLESS: Final = {tone: style.without_color for tone, style in _STYLES.items()}
 
@@ -82,7 +91,7 @@ class Canvas(Widget, can_focus=True):
         if not width or not height:
             return
         before = self.lines
-        self.lines = frame(self._session, width, height, self._clock.unix_s())
+        self.lines = render_frame(self._session, width, height, self._clock.unix_s())
         if len(before) != len(self.lines):
             self.refresh()
             return
@@ -98,7 +107,7 @@ class Canvas(Widget, can_focus=True):
         """Schedule a redraw, so that a burst of updates is drawn once."""
         if not self._is_waiting:
             self._is_waiting = True
-            self.set_timer(GATHER_S, self.draw)
+            self.set_timer(REDRAW_DELAY_S, self.draw)
 
     def render_line(self, y: int) -> Strip:
         """Return a line of the screen."""
@@ -208,11 +217,11 @@ class ClusterApp(App[None]):
     def on_mount(self) -> None:
         """Start the refresh and sampling timers."""
         self.canvas.focus()
-        self.set_interval(REFRESH_S, self.show_news)
-        self.set_interval(SAMPLE_S, self._session.sample)
-        self.show_news()
+        self.set_interval(REFRESH_INTERVAL_S, self.show_updates)
+        self.set_interval(SAMPLE_INTERVAL_S, self._session.sample)
+        self.show_updates()
 
-    def show_news(self) -> None:
+    def show_updates(self) -> None:
         """Redraw with the latest cluster state; ages change even without updates."""
         if self._news is not None and self._news.done():
             self.exit()
@@ -227,26 +236,28 @@ class ClusterApp(App[None]):
     def _fill(self) -> None:
         """Load the content of a page that was just opened or invalidated."""
         page = self._session.page
-        if self._filled == (page, page.editions):
+        if self._filled == (page, page.reload_count):
             return
-        self._filled = (page, page.editions)
+        self._filled = (page, page.reload_count)
         page.problem = ""
         sources = Sources(self._client, self._session.cluster, self._clock)
-        work = fill(page, sources, self.canvas.draw_soon)
+        work = load_page(page, sources, self.canvas.draw_soon)
         self._begin(work, group="page", page=page)
 
     def _explain(self) -> None:
         """Fetch the explanation for the selected service if it is unhealthy."""
         session, now_s = self._session, self._clock.unix_s()
-        service, cached = session.unexplained(), session.explanation
-        if service is None or (cached.service == service and now_s - cached.asked_s < EXPLAINED_S):
+        service, cached = session.service_to_explain(), session.explanation
+        if service is None or (
+            cached.service == service and now_s - cached.asked_s < EXPLANATION_TTL_S
+        ):
             return
         lines = cached.lines if cached.service == service else ()
         session.explanation = Explanation(service, lines, now_s)
 
         async def ask() -> None:
             with suppress(DrayError):  # optional; the footer reports an outage
-                explanation = await explained(service, self._client)
+                explanation = await fetch_explanation(service, self._client)
                 session.explanation = Explanation(service, explanation, now_s)
 
         self._begin(ask(), group="explanation")
@@ -263,13 +274,13 @@ class ClusterApp(App[None]):
                 self._session.tell(f"Copied {what}")
             case Save(path, text):
                 self._begin(self._save(path, text), group="effect")
-            case Plan(change):
+            case PreviewChange(change):
                 self._begin(self._ask(change, self._session.presses), group="effect")
-            case Carry(question):
+            case ApplyChange(question):
                 self._begin(self._carry_out(question), group="change")
             case Shell(target, name):
                 self._begin(self._shell(target, name), group="effect")
-            case Run(arguments):
+            case RunCommand(arguments):
                 self._begin(self._run(arguments), group="effect")
 
     def _begin(
@@ -296,12 +307,14 @@ class ClusterApp(App[None]):
     async def _ask(self, change: Change, presses: int) -> None:
         session = self._session
         session.tell("Asking the cluster what would change …")
-        session.ask(await planned(change, self._client, session.cluster.shown.services), presses)
+        session.ask(
+            await preview_change(change, self._client, session.cluster.shown.services), presses
+        )
 
-    async def _carry_out(self, question: Question) -> None:
-        await carry_out(question.change, self._client)
+    async def _carry_out(self, question: Confirmation) -> None:
+        await apply_change(question.change, self._client)
         self._session.tell(question.done)
-        self._session.page.editions += 1
+        self._session.page.reload_count += 1
         self._fill()
 
     async def _save(self, path: str, text: str) -> None:
@@ -316,27 +329,27 @@ class ClusterApp(App[None]):
 
     async def _shell(self, target: TaskTarget, name: str) -> None:
         """Suspend the TUI and run a shell in a container until it exits."""
-        from dray.cli.screen.terminal import attached, terminal_size
+        from dray.cli.screen.terminal import run_attached, terminal_size
 
         with self.suspend(), self.batch_update():
-            start = ExecStart(target, SHELL, tty=True, stdin=True, size=terminal_size())
+            start = ExecStart(target, SHELL_COMMAND, tty=True, stdin=True, size=terminal_size())
             print(f"A shell in {name}. Ctrl-D returns to this screen.", flush=True)
             try:
-                status = await attached(self._client, start)
+                status = await run_attached(self._client, start)
             except DrayError as error:  # the TUI must resume
                 note = str(error)
             else:
-                note = "" if status < NO_SHELL else f"{name}: its image has no shell"
+                note = "" if status < EXEC_FAILED_STATUS else f"{name}: its image has no shell"
         if note:
             self._session.tell(note, is_bad=True)
 
     async def _run(self, arguments: Sequence[str]) -> None:
         """Suspend the TUI and run a dray command, until the user has read its output."""
-        from dray.cli.screen.lending import lent
+        from dray.cli.screen.subcommand import run_in_terminal
 
         with self.suspend(), self.batch_update():
-            await lent(arguments, self._access)
-        self._session.page.editions += 1
+            await run_in_terminal(arguments, self._access)
+        self._session.page.reload_count += 1
 
 
 def _write_new(path: str, text: str) -> None:

@@ -10,14 +10,14 @@ from dray.errors import DrayError
 from dray.views import WatchKind
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.cluster import Cluster
+    from dray.cli.ui.core.cluster import ClusterState
     from dray.client import Client
 
 __all__ = ["follow_cluster"]
 
 
 async def follow_cluster(
-    cluster: Cluster, client: Client, project: str = "", told: Callable[[], None] | None = None
+    cluster: ClusterState, client: Client, project: str = "", told: Callable[[], None] | None = None
 ) -> None:
     """Watch the cluster and apply every update.
 

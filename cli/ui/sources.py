@@ -9,20 +9,20 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dray.cli.command_line.arguments import past_unix_s
+from dray.cli.command_line.arguments import parse_past_time
 from dray.cli.log_stream import log_replies
-from dray.cli.storage.asking import Found, ask_nodes
 from dray.cli.storage.core import images_by_name, volumes_of
+from dray.cli.storage.inventory import StorageInventory, fetch_inventory
 from dray.cli.ui.core.graphs import GraphPage
 from dray.cli.ui.core.lists import (
     Entry,
-    contents_table,
     image_entries,
-    is_of,
+    secrets_table,
+    task_matches_page,
     volume_entries,
 )
-from dray.cli.ui.core.pages import ListPage, Page, Text, TextPage
-from dray.cli.ui.core.places import Kind, Place
+from dray.cli.ui.core.locations import PageKind, PageLocation
+from dray.cli.ui.core.pages import ListPage, Page, TextLine, TextPage
 from dray.cli.ui.core.spans import Tone
 from dray.cli.views.changes import DiffView
 from dray.cli.views.details import ExplainView
@@ -30,7 +30,7 @@ from dray.cli.views.ingress import IngressView
 from dray.cli.views.lists import HistoryView
 from dray.cli.views.log_lines import LineDecoder
 from dray.cli.views.tables import Table
-from dray.cli.views.text import instant
+from dray.cli.views.text import format_timestamp
 from dray.errors import (
     DeadlineExceeded,
     DrayError,
@@ -42,35 +42,35 @@ from dray.errors import (
 from dray.views import LogQuery, UsageQuery, WatchKind
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.cluster import Cluster
+    from dray.cli.ui.core.cluster import ClusterState
     from dray.client import Client
     from dray.clock import Clock
     from dray.model import Event, ProjectSpec, ServiceKey
     from dray.views import UsageHistory
 
-__all__ = ["Sources", "explained", "fill"]
+__all__ = ["Sources", "fetch_explanation", "load_page"]
 
 EVENTS_MAX: Final = 2_000  # the newest
-JOBS_S: Final = 3.0
-ROUTES_S: Final = 5.0
-STORED_S: Final = 15.0  # each refresh queries every node
-GRAPHS_S: Final = 10.0
-AT_ONCE: Final = 16  # projects or nodes
+JOBS_REFRESH_S: Final = 3.0
+ROUTES_REFRESH_S: Final = 5.0
+STORAGE_REFRESH_S: Final = 15.0  # each refresh queries every node
+GRAPHS_REFRESH_S: Final = 10.0
+CONCURRENT_REQUESTS_MAX: Final = 16  # projects or nodes
 NODES_MAX: Final = 32  # other nodes queried, which may have run it earlier
-LINES_FIRST: Final = 200  # of each task
+INITIAL_LOG_LINES: Final = 200  # of each task
 LOG_LINES_EXPLAINED: Final = 20
-LOG_LINES_BESIDE: Final = 5
+LOG_LINES_IN_DETAILS: Final = 5
 
 
 class Sources(NamedTuple):
     """Where pages get their content from: the cluster, what is known of it, and the wall clock."""
 
     client: Client
-    cluster: Cluster
+    cluster: ClusterState
     clock: Clock
 
 
-async def fill(page: Page, sources: Sources, changed: Callable[[], None]) -> None:
+async def load_page(page: Page, sources: Sources, changed: Callable[[], None]) -> None:
     """Load a page's content, and keep updating it if it can change.
 
     Args:
@@ -83,45 +83,45 @@ async def fill(page: Page, sources: Sources, changed: Callable[[], None]) -> Non
     """
     place, client = page.place, sources.client
     if isinstance(page, TextPage):
-        if place.kind is Kind.LOGS:
+        if place.kind is PageKind.LOGS:
             page.clear()
             await _read_logs(page, client, changed)
-        elif place.kind is Kind.EXPLAIN:
+        elif place.kind is PageKind.EXPLAIN:
             page.clear()
             reply = await client.explain_service(place.project, place.service, LOG_LINES_EXPLAINED)
-            page.add(Text(line) for line in ExplainView(reply).lines())
+            page.add(TextLine(line) for line in ExplainView(reply).lines())
     elif isinstance(page, GraphPage):
-        await _poll(lambda: _load_graphs(page, sources), page, changed, GRAPHS_S)
+        await _poll(lambda: _load_graphs(page, sources), page, changed, GRAPHS_REFRESH_S)
     elif isinstance(page, ListPage):
-        if place.kind is Kind.EVENTS:
+        if place.kind is PageKind.EVENTS:
             await _follow_events(page, client, changed)
         elif (source := _LOADERS.get(place.kind)) is not None:
             load, every_s = source
             await _poll(lambda: load(page, sources), page, changed, every_s)
-        elif place.kind is Kind.VOLUMES:
+        elif place.kind is PageKind.VOLUMES:
             await _follow_volumes(page, client, changed)
         elif (table := await _load_table(place, sources)) is not None:
             page.show_table(table, keys=[row[0] for row in table.rows])
     changed()
 
 
-async def explained(service: ServiceKey, client: Client) -> tuple[str, ...]:
+async def fetch_explanation(service: ServiceKey, client: Client) -> tuple[str, ...]:
     """Return the explanation of an unhealthy service, without what its row already shows.
 
     Raises:
         DrayError: The cluster did not say.
     """
-    reply = await client.explain_service(service.project, service.service, LOG_LINES_BESIDE)
+    reply = await client.explain_service(service.project, service.service, LOG_LINES_IN_DETAILS)
     return tuple(
         line for line in ExplainView(reply).lines()[1:] if not line.startswith("published ")
     )
 
 
-async def _load_table(place: Place, sources: Sources) -> Table | None:
+async def _load_table(place: PageLocation, sources: Sources) -> Table | None:
     """Return the table of a page that is as a command would print it; None: it is none."""
     project, service, client = place.project, place.service, sources.client
     match place.kind:
-        case Kind.HISTORY:
+        case PageKind.HISTORY:
             listed, running, current = await asyncio.gather(
                 client.list_revisions(project, service),
                 client.list_tasks(project, [service]),
@@ -131,7 +131,7 @@ async def _load_table(place: Place, sources: Sources) -> Table | None:
             return HistoryView(
                 listed.revisions, sources.clock.unix_s(), running.tasks, rollout
             ).table()
-        case Kind.DIFF:
+        case PageKind.DIFF:
             reply = await client.diff_revisions(project, service, to_revision=place.revision)
             return DiffView(reply.from_revision, reply.to_revision, reply.changes).table()
         case _:
@@ -184,7 +184,7 @@ async def _load_jobs(page: ListPage, sources: Sources) -> str:
 
 
 async def _load_images(page: ListPage, sources: Sources) -> str:
-    inventory = await ask_nodes(sources.client)
+    inventory = await fetch_inventory(sources.client)
     services = sources.cluster.shown.services.items()
     wanted = {key: (service.record.spec.pinned_image.reference,) for key, service in services}
     if inventory.nodes or page.is_loading:  # else it keeps what it has
@@ -197,7 +197,7 @@ async def _follow_volumes(page: ListPage, client: Client, changed: Callable[[], 
     sizes: dict[tuple[str, str], int] = {}
     is_sized = False
 
-    def show(found: Found) -> None:
+    def show(found: StorageInventory) -> None:
         if not found.nodes and not page.is_loading:
             return  # it keeps what it has
         placed = []
@@ -213,13 +213,13 @@ async def _follow_volumes(page: ListPage, client: Client, changed: Callable[[], 
     async def load() -> str:
         nonlocal is_sized
         if page.is_loading:
-            show(await ask_nodes(client))
-        inventory = await ask_nodes(client, with_sizes=not is_sized)
+            show(await fetch_inventory(client))
+        inventory = await fetch_inventory(client, with_sizes=not is_sized)
         is_sized = True
         show(inventory)
         return "; ".join(inventory.missing)
 
-    await _poll(load, page, changed, STORED_S)
+    await _poll(load, page, changed, STORAGE_REFRESH_S)
 
 
 async def _load_graphs(page: GraphPage, sources: Sources) -> str:
@@ -227,10 +227,12 @@ async def _load_graphs(page: GraphPage, sources: Sources) -> str:
 
     Those that run it now come first; of a large cluster not all of the others are asked.
     """
-    place, semaphore = page.place, asyncio.Semaphore(AT_ONCE)
+    place, semaphore = page.place, asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
     query = UsageQuery(place.project, place.service)
     current_nodes = {
-        task.node_name for task in sources.cluster.shown.tasks.values() if is_of(task, place)
+        task.node_name
+        for task in sources.cluster.shown.tasks.values()
+        if task_matches_page(task, place)
     }
     others = sorted(
         {node.record.name for node in sources.cluster.shown.nodes.values()} - current_nodes
@@ -265,7 +267,7 @@ async def _load_routes(page: ListPage, sources: Sources) -> str:
 
 async def _load_secrets(page: ListPage, sources: Sources) -> str:
     """List the secrets and configs of a project, or of all."""
-    semaphore = asyncio.Semaphore(AT_ONCE)
+    semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
 
     async def spec_of(name: str) -> ProjectSpec | None:
         async with semaphore:
@@ -277,21 +279,21 @@ async def _load_secrets(page: ListPage, sources: Sources) -> str:
     project = page.place.project
     names = [project] if project else sorted(sources.cluster.shown.projects)
     specs = await asyncio.gather(*map(spec_of, names))
-    table = contents_table([spec for spec in specs if spec is not None])
+    table = secrets_table([spec for spec in specs if spec is not None])
     page.show_table(table, keys=[" ".join(row[:2]) for row in table.rows])
     return ""
 
 
 _LOADERS: Final = {
-    Kind.JOBS: (_load_jobs, JOBS_S),
-    Kind.IMAGES: (_load_images, STORED_S),
-    Kind.ROUTES: (_load_routes, ROUTES_S),
-    Kind.SECRETS: (_load_secrets, STORED_S),
+    PageKind.JOBS: (_load_jobs, JOBS_REFRESH_S),
+    PageKind.IMAGES: (_load_images, STORAGE_REFRESH_S),
+    PageKind.ROUTES: (_load_routes, ROUTES_REFRESH_S),
+    PageKind.SECRETS: (_load_secrets, STORAGE_REFRESH_S),
 }
 """The loader and the refresh interval for each page kind."""
 
 
-def _is_about(event: Event, place: Place) -> bool:
+def _is_about(event: Event, place: PageLocation) -> bool:
     """Return whether an event is of the node or services of a page."""
     if place.node:
         return event.subject == f"node {place.node}"
@@ -307,7 +309,7 @@ async def _read_logs(page: TextPage, client: Client, changed: Callable[[], None]
         place.project,
         place.services,
         place.slots,
-        tail=None if page.since else LINES_FIRST,
+        tail=None if page.since else INITIAL_LOG_LINES,
         since_unix_s=_parse_since(page.since),
         follow=True,
     )
@@ -319,8 +321,8 @@ async def _read_logs(page: TextPage, client: Client, changed: Callable[[], None]
             body = decoder.text(line)
             slot = line.slot
             head = f"{slot.service}.{slot.slot}" if slot else line.task_id[:8]
-            texts.append(Text(body, head, instant(line.unix_ns / 1e9)[11:-1]))
-        texts += [Text(notice.message, tone=Tone.DIM) for notice in reply.notices]
+            texts.append(TextLine(body, head, format_timestamp(line.unix_ns / 1e9)[11:-1]))
+        texts += [TextLine(notice.message, tone=Tone.DIM) for notice in reply.notices]
         page.add(texts)
         changed()
 
@@ -332,6 +334,6 @@ def _parse_since(since: str) -> float | None:
         InvalidRequest: It is no time.
     """
     try:
-        return past_unix_s(since) if since else None
+        return parse_past_time(since) if since else None
     except argparse.ArgumentTypeError as error:
         raise InvalidRequest(str(error)) from error

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import age, counted, instant, word
+from dray.cli.views.text import enum_name, format_age, format_timestamp, pluralize
 from dray.units import format_bytes, format_cpus
 from dray.views import Role
 
@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from dray.cli.access.saved_context import SavedContext
     from dray.views import JoinToken, Quota, User
 
-__all__ = ["ContextsView", "SelfView", "TokensView", "UsersView", "rights"]
+__all__ = ["ContextsView", "TokensView", "UsersView", "WhoamiView", "describe_permissions"]
 
 
-def rights(user: User) -> str:
+def describe_permissions(user: User) -> str:
     """Return what a user may do, as the end of "you may …"."""
     limits = _quota_limits(user.quota)
     within = f" with at most {', '.join(limits)} in all" if limits else ""
@@ -42,7 +42,7 @@ def _quota_limits(quota: Quota | None) -> list[str]:
     texts = (
         (quota.cpu_millis, lambda amount: f"{format_cpus(amount)} CPU{'s' * (amount != 1000)}"),
         (quota.memory_bytes, format_bytes),
-        (quota.replicas, lambda amount: counted(amount, "replica")),
+        (quota.replicas, lambda amount: pluralize(amount, "replica")),
     )
     return [text(amount) for amount, text in texts if amount is not None]
 
@@ -66,9 +66,9 @@ class TokensView:
             tuple(
                 (
                     token.token_id,
-                    f"user {token.user}" if token.user else word(token.kind),
+                    f"user {token.user}" if token.user else enum_name(token.kind),
                     "any" if token.uses_left is None else str(token.uses_left),
-                    age(self.now_s, token.expires_unix_s),
+                    format_age(self.now_s, token.expires_unix_s),
                     token.created_by,
                 )
                 for token in self.tokens
@@ -80,11 +80,11 @@ class TokensView:
         return [
             {
                 "id": token.token_id,
-                "kind": word(token.kind),
+                "kind": enum_name(token.kind),
                 "user": token.user,
                 "uses_left": token.uses_left,
-                "created": instant(token.created_unix_s),
-                "expires": instant(token.expires_unix_s),
+                "created": format_timestamp(token.created_unix_s),
+                "expires": format_timestamp(token.expires_unix_s),
                 "created_by": token.created_by,
             }
             for token in self.tokens
@@ -105,10 +105,10 @@ class UsersView:
             tuple(
                 (
                     user.name,
-                    word(user.role),
+                    enum_name(user.role),
                     ", ".join(user.projects),
                     ", ".join(_quota_limits(user.quota)),
-                    age(user.created_unix_s, self.now_s),
+                    format_age(user.created_unix_s, self.now_s),
                 )
                 for user in self.users
             ),
@@ -119,17 +119,17 @@ class UsersView:
         return [
             {
                 "name": user.name,
-                "role": word(user.role),
+                "role": enum_name(user.role),
                 "projects": list(user.projects),
                 "quota": _plain_quota(user.quota),
-                "created": instant(user.created_unix_s),
+                "created": format_timestamp(user.created_unix_s),
             }
             for user in self.users
         ]
 
 
 @dataclass(frozen=True, slots=True)
-class SelfView:
+class WhoamiView:
     """The current user's identity in a cluster.
 
     Attributes:
@@ -147,19 +147,19 @@ class SelfView:
     def table(self) -> Table:
         """Return one row."""
         user = self.user
-        row = (user.name, word(user.role), rights(user), self.context)
+        row = (user.name, enum_name(user.role), describe_permissions(user), self.context)
         return Table(("USER", "ROLE", "MAY", "CONTEXT"), (row,))
 
     def plain(self) -> object:
         """Return an object; its keys are stable across versions."""
         return {
             "user": self.user.name,
-            "role": word(self.user.role),
+            "role": enum_name(self.user.role),
             "projects": list(self.user.projects),
             "quota": _plain_quota(self.user.quota),
             "cluster": self.cluster_id,
             "context": self.context,
-            "certificate_ends": instant(self.ends_unix_s),
+            "certificate_ends": format_timestamp(self.ends_unix_s),
         }
 
 
@@ -191,7 +191,7 @@ class ContextsView:
     def _access(self, saved: SavedContext) -> str:
         if saved.ends_unix_s <= self.now_s:
             return "has expired"
-        return f"for {age(self.now_s, saved.ends_unix_s)}"
+        return f"for {format_age(self.now_s, saved.ends_unix_s)}"
 
     def plain(self) -> object:
         """Return one object per context; its keys are stable across versions."""
@@ -204,7 +204,7 @@ class ContextsView:
                 "user": context.user,
                 "role": context.role,
                 "projects": list(context.projects),
-                "certificate_ends": instant(context.ends_unix_s),
+                "certificate_ends": format_timestamp(context.ends_unix_s),
             }
             for context in self.contexts
         ]

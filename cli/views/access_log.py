@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from dray.cli.views.log_lines import LineDecoder
-from dray.cli.views.text import bytes_text, instant
+from dray.cli.views.text import bytes_text, format_timestamp
 
 if TYPE_CHECKING:
     from dray.names import TaskId
@@ -73,7 +73,7 @@ class AccessPrinter:
             str(record["user_id"]).rpartition(" ")[2] if " " in str(record["user_id"]) else ""
         )
         fields = (
-            instant(float(record["ts"])),
+            format_timestamp(float(record["ts"])),
             str(request["remote_ip"]),
             str(request["method"]),
             f"{scheme}://{host}{uri}",

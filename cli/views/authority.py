@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import age, counted, instant
+from dray.cli.views.text import format_age, format_timestamp, pluralize
 
 if TYPE_CHECKING:
     from dray.views import ClusterAuthority, GetAuthorityResponse
@@ -36,7 +36,7 @@ class AuthorityView:
             rows.append(("people to renew", _names(reply.users)))
         if reply.tokens:
             text = (
-                f"{counted(len(reply.tokens), 'token')}, which would become invalid with the "
+                f"{pluralize(len(reply.tokens), 'token')}, which would become invalid with the "
                 "older ones"
             )
             rows.append(("tokens of an older authority", text))
@@ -45,7 +45,7 @@ class AuthorityView:
         return Table(("WHAT", "HOW"), tuple(rows))
 
     def _state(self, authority: ClusterAuthority) -> str:
-        since = f"trusted for {age(authority.since_unix_s, self.now_s)}"
+        since = f"trusted for {format_age(authority.since_unix_s, self.now_s)}"
         if authority.is_signing:
             return f"signs, {since}"
         signing = next(authority for authority in self.reply.authorities if authority.is_signing)
@@ -58,7 +58,7 @@ class AuthorityView:
             "authorities": [
                 {
                     "id": authority.authority_id,
-                    "since": instant(authority.since_unix_s),
+                    "since": format_timestamp(authority.since_unix_s),
                     "signing": authority.is_signing,
                 }
                 for authority in self.reply.authorities

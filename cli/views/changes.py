@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import counted, word
+from dray.cli.views.text import enum_name, pluralize
 
 if TYPE_CHECKING:
     from dray.model import ProjectSpec
@@ -33,14 +33,14 @@ def change_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
     lines: list[str] = []
     for change in changes:
         revision = f" (revision {change.revision})" if change.revision else ""
-        lines.append(f"{project}/{change.service} {word(change.kind)}{revision}")
+        lines.append(f"{project}/{change.service} {enum_name(change.kind)}{revision}")
         lines += [f"    {_format_difference(difference)}" for difference in change.changes]
     return lines
 
 
 def brief_lines(project: str, changes: Sequence[ServiceChange]) -> list[str]:
     """Return a line that counts the changes by kind, then the services with differences."""
-    counts = Counter(word(change.kind) for change in changes)
+    counts = Counter(enum_name(change.kind) for change in changes)
     summary = ", ".join(f"{count} {kind}" for kind, count in counts.items())
     return [
         f"{project}: {summary}",
@@ -82,7 +82,7 @@ def pending_lines(pending: Sequence[PendingExplanation]) -> list[str]:
         more = f" and {len(explanation.slots) - 10} more" if len(explanation.slots) > 10 else ""
         lines.append(f"{slots}{more}: {explanation.summary}")
         lines += [
-            f"    {count.text or counted(count.nodes, 'node') + f': {count.reason}'}"
+            f"    {count.text or pluralize(count.nodes, 'node') + f': {count.reason}'}"
             for count in explanation.refusals
         ]
         if explanation.smallest_change:
@@ -134,7 +134,11 @@ class ChangesView:
         return Table(
             ("SERVICE", "CHANGE", "REVISION"),
             tuple(
-                (f"{self.project}/{change.service}", word(change.kind), str(change.revision or ""))
+                (
+                    f"{self.project}/{change.service}",
+                    enum_name(change.kind),
+                    str(change.revision or ""),
+                )
                 for change in self.changes
             ),
         )
@@ -147,7 +151,7 @@ class ChangesView:
             "services": [
                 {
                     "service": change.service,
-                    "change": word(change.kind),
+                    "change": enum_name(change.kind),
                     "revision": change.revision,
                     "old_revision": change.old_revision,
                     "changes": _plain_changes(change.changes),
@@ -171,7 +175,7 @@ class PlanView:
             tuple(
                 (
                     f"{action.slot.project}/{action.slot.service}.{action.slot.slot}",
-                    word(action.kind),
+                    enum_name(action.kind),
                     action.from_node,
                     action.to_node,
                     action.reason,
@@ -189,7 +193,7 @@ class PlanView:
                     "project": action.slot.project,
                     "service": action.slot.service,
                     "slot": action.slot.slot,
-                    "action": word(action.kind),
+                    "action": enum_name(action.kind),
                     "from": action.from_node,
                     "to": action.to_node,
                     "reason": action.reason,

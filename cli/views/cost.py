@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from dray.names import NodeId
     from dray.views import Node, Task
 
-__all__ = ["CostView", "cost_of", "price_of"]
+__all__ = ["CostView", "compute_costs", "price_of"]
 
 PRICE_LABEL: Final = "price"
-HOURS_A_MONTH: Final = 730
+HOURS_PER_MONTH: Final = 730
 _NO_RESERVATIONS: Final = ResourceReservations()
 
 
@@ -52,7 +52,7 @@ class CostView:
         return Table(
             ("PROJECT", "MACHINES", "AN HOUR", "A MONTH"),
             tuple(
-                (name, count, f"{price:.4f}", f"{price * HOURS_A_MONTH:.2f}")
+                (name, count, f"{price:.4f}", f"{price * HOURS_PER_MONTH:.2f}")
                 for name, count, price in rows
             ),
         )
@@ -82,7 +82,7 @@ def price_of(node: Node) -> float | None:
     return price if 0 <= price < float("inf") else None
 
 
-def cost_of(
+def compute_costs(
     nodes: Iterable[Node],
     tasks: Iterable[Task],
     reservations: Mapping[ServiceKey, ResourceReservations],

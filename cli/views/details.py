@@ -10,14 +10,14 @@ from dray.cli.views.jobs import job_lines, plain_job
 from dray.cli.views.scaling import plain_scaling, scaling_lines
 from dray.cli.views.tables import Table
 from dray.cli.views.text import (
-    age,
     bytes_text,
-    instant,
+    enum_name,
+    format_age,
+    format_timestamp,
     plain_rollout,
     ports_text,
     requests_text,
     slots_text,
-    word,
 )
 
 if TYPE_CHECKING:
@@ -53,7 +53,10 @@ class StatusView:
             ("leader", self._leader()),
             *(("etcd", _etcd_text(server)) for server in reply.etcd),
             *((("etcd", _TWO_MEMBERS_WARNING),) if len(reply.etcd) == 2 else ()),
-            ("nodes", ", ".join(f"{count.count} {word(count.condition)}" for count in reply.nodes)),
+            (
+                "nodes",
+                ", ".join(f"{count.count} {enum_name(count.condition)}" for count in reply.nodes),
+            ),
             ("slots", slots_text(reply.slots)),
             ("last round", self._last_round()),
         ]
@@ -67,7 +70,7 @@ class StatusView:
         leader = self.reply.leader
         if leader is None:
             return "none: changes have to wait; containers, restarts and DNS continue"
-        since = age(leader.since_unix_s, self.now_s)
+        since = format_age(leader.since_unix_s, self.now_s)
         term = f"epoch {leader.epoch.generation}.{leader.epoch.create_revision}"
         return f"{leader.address or leader.scheduler_id}, {term}, for {since or 'an unknown time'}"
 
@@ -79,7 +82,7 @@ class StatusView:
             f"{latest.created} created, {latest.stopped} stopped, {latest.moved} moved, "
             f"{latest.unplaced} without room"
         )
-        since = age(latest.unix_s, self.now_s)
+        since = format_age(latest.unix_s, self.now_s)
         return f"{since} ago in {latest.duration_s * 1000:.0f} ms ({latest.reason}): {numbers}"
 
     def plain(self) -> object:
@@ -95,7 +98,7 @@ class StatusView:
                 "scheduler_id": leader.scheduler_id,
                 "address": str(leader.address or ""),
                 "epoch": [leader.epoch.generation, leader.epoch.create_revision],
-                "since": instant(leader.since_unix_s),
+                "since": format_timestamp(leader.since_unix_s),
             },
             "schedulers": [
                 {
@@ -107,13 +110,13 @@ class StatusView:
                 for scheduler in reply.schedulers
             ],
             "etcd": [_etcd_plain(server) for server in reply.etcd],
-            "nodes": {word(count.condition): count.count for count in reply.nodes},
-            "slots": {word(count.state): count.count for count in reply.slots},
+            "nodes": {enum_name(count.condition): count.count for count in reply.nodes},
+            "slots": {enum_name(count.state): count.count for count in reply.slots},
             "crash_looping": sum(count.crash_looping for count in reply.slots),
             "last_round": None
             if last_round is None
             else {
-                "time": instant(last_round.unix_s),
+                "time": format_timestamp(last_round.unix_s),
                 "duration_s": last_round.duration_s,
                 "created": last_round.created,
                 "stopped": last_round.stopped,
@@ -229,10 +232,10 @@ class ExplainView:
                     "attempts": [
                         {
                             "attempt": attempt.attempt,
-                            "state": word(attempt.state),
+                            "state": enum_name(attempt.state),
                             "exit_code": attempt.exit_code,
                             "reason": attempt.reason,
-                            "since": instant(attempt.since_unix_s),
+                            "since": format_timestamp(attempt.since_unix_s),
                         }
                         for attempt in restart.attempts
                     ],
@@ -256,7 +259,7 @@ def _restart_lines(restarting: RestartExplanation) -> list[str]:
 def _attempt_text(attempt: AttemptReport) -> str:
     code = "" if attempt.exit_code is None else f", exit code {attempt.exit_code}"
     reason = f": {attempt.reason}" if attempt.reason else ""
-    return f"attempt {attempt.attempt} {word(attempt.state)}{code}{reason}"
+    return f"attempt {attempt.attempt} {enum_name(attempt.state)}{code}{reason}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import instant
+from dray.cli.views.text import format_timestamp
 
 if TYPE_CHECKING:
     from dray.views import GetIngressResponse, RouteStatus, RouteTraffic
@@ -61,7 +61,7 @@ class IngressView:
                     "service": status.service.service,
                     "port": status.route.port,
                     "issuer": status.issuer,
-                    "ends": instant(status.ends_unix_s) if status.ends_unix_s else None,
+                    "ends": format_timestamp(status.ends_unix_s) if status.ends_unix_s else None,
                     "problem": status.problem,
                     "requests_per_s": status.traffic and round(status.traffic.requests_per_s, 3),
                     "errors_per_s": status.traffic and round(status.traffic.errors_per_s, 3),

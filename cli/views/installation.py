@@ -6,11 +6,11 @@ from dataclasses import asdict, dataclass
 
 from dray.cli.views.tables import Table
 
-__all__ = ["ClusterMadeView", "ComponentVersion", "VersionsView"]
+__all__ = ["ComponentVersion", "CreatedClusterView", "VersionsView"]
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterMadeView:
+class CreatedClusterView:
     """The cluster that `dray init` made: its id, generation and ranges."""
 
     cluster_id: str

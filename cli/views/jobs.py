@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import age, instant
+from dray.cli.views.text import format_age, format_timestamp
 from dray.model import ONLY_BY_HAND
 
 if TYPE_CHECKING:
@@ -39,16 +39,16 @@ class JobsView:
     def _next(self, job: Job) -> str:
         if job.waits_unix_s:
             return "waits"
-        return f"in {age(self.now_s, job.next_unix_s)}" if job.next_unix_s else ""
+        return f"in {format_age(self.now_s, job.next_unix_s)}" if job.next_unix_s else ""
 
     def _run(self, run: Run | None) -> tuple[str, ...]:
         if run is None:
             return "", "", "", ""
-        since = age(run.started_unix_s, self.now_s)
+        since = format_age(run.started_unix_s, self.now_s)
         return (
             str(run.number or ""),
             f"{since} ago" if since else "",
-            age(run.started_unix_s, run.ended_unix_s or self.now_s),
+            format_age(run.started_unix_s, run.ended_unix_s or self.now_s),
             "" if run.exit_code is None else str(run.exit_code),
         )
 
@@ -57,7 +57,7 @@ class JobsView:
             return run.reason or "running"
         if run is not None and job.skipped_unix_s <= run.created_unix_s:
             return ""
-        since = age(job.skipped_unix_s, self.now_s)
+        since = format_age(job.skipped_unix_s, self.now_s)
         return f"did not run {since} ago: {job.skipped_reason}" if since else ""
 
     def plain(self) -> object:
@@ -72,9 +72,9 @@ def plain_job(job: Job) -> dict[str, object]:
         "service": job.service,
         "schedule": job.schedule,
         "timezone": job.timezone,
-        "next": instant(job.next_unix_s),
-        "waiting": instant(job.waits_unix_s),
-        "skipped": instant(job.skipped_unix_s),
+        "next": format_timestamp(job.next_unix_s),
+        "waiting": format_timestamp(job.waits_unix_s),
+        "skipped": format_timestamp(job.skipped_unix_s),
         "skipped_reason": job.skipped_reason,
         "runs": [_plain(run) for run in job.runs],
     }
@@ -84,22 +84,23 @@ def job_lines(job: Job) -> list[str]:
     """Return when a job runs next, and how it went last, for `dray explain`."""
     lines = []
     if job.schedule:
-        then = f", next at {instant(job.next_unix_s)}" if job.next_unix_s else ""
+        then = f", next at {format_timestamp(job.next_unix_s)}" if job.next_unix_s else ""
         lines.append(f"runs {_schedule(job)}{then}")
     if job.waits_unix_s:
         lines.append(
-            f"the run of {instant(job.waits_unix_s)} waits until the previous one has ended"
+            f"the run of {format_timestamp(job.waits_unix_s)} waits until the previous one "
+            "has ended"
         )
     if job.skipped_unix_s:
-        lines.append(f"did not run at {instant(job.skipped_unix_s)}: {job.skipped_reason}")
+        lines.append(f"did not run at {format_timestamp(job.skipped_unix_s)}: {job.skipped_reason}")
     for run in job.runs[:3]:
         name = f"run {run.number}" if run.number else "it"
         if run.exit_code is None:
             state = "has not finished" if run.reason else "is running"
             lines.append(f"{name} {state}{f': {run.reason}' if run.reason else ''}")
             continue
-        took = age(run.started_unix_s, run.ended_unix_s)
-        when = f"at {instant(run.ended_unix_s)}{f' after {took}' if took else ''}"
+        took = format_age(run.started_unix_s, run.ended_unix_s)
+        when = f"at {format_timestamp(run.ended_unix_s)}{f' after {took}' if took else ''}"
         reason = run.reason or f"exit code {run.exit_code}"
         lines.append(f"{name} failed {when}: {reason}" if run.exit_code else f"{name} ended {when}")
     return lines
@@ -114,10 +115,10 @@ def _schedule(job: Job) -> str:
 def _plain(run: Run) -> dict[str, object]:
     return {
         "run": run.number,
-        "due": instant(run.due_unix_s),
-        "created": instant(run.created_unix_s),
-        "started": instant(run.started_unix_s),
-        "ended": instant(run.ended_unix_s),
+        "due": format_timestamp(run.due_unix_s),
+        "created": format_timestamp(run.created_unix_s),
+        "started": format_timestamp(run.started_unix_s),
+        "ended": format_timestamp(run.ended_unix_s),
         "duration_s": round(run.ended_unix_s - run.started_unix_s, 3)
         if run.started_unix_s and run.ended_unix_s
         else None,

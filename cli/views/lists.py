@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.views.tables import Table
 from dray.cli.views.tasks import revision_of
 from dray.cli.views.text import (
-    age,
-    counted,
-    instant,
+    enum_name,
+    format_age,
+    format_timestamp,
     plain_capacity,
     plain_ports,
+    pluralize,
     ports_text,
     reserved_texts,
     slots_text,
-    word,
 )
 from dray.images import short_digests
 from dray.revisions import has_served
@@ -63,7 +63,7 @@ class ProjectsView:
                 project.name,
                 str(project.services),
                 "being removed" if project.is_removing else _counts(project.slots),
-                age(project.updated_unix_s, self.now_s),
+                format_age(project.updated_unix_s, self.now_s),
                 str(sum(count.restarts for count in project.slots)),
                 ports_text(project.ports[:PORTS_SHOWN_MAX])
                 + (", …" if len(project.ports) > PORTS_SHOWN_MAX else ""),
@@ -80,10 +80,10 @@ class ProjectsView:
             {
                 "name": project.name,
                 "services": project.services,
-                "slots": {word(count.state): count.count for count in project.slots},
+                "slots": {enum_name(count.state): count.count for count in project.slots},
                 "is_removing": project.is_removing,
-                "created": instant(project.created_unix_s),
-                "updated": instant(project.updated_unix_s),
+                "created": format_timestamp(project.created_unix_s),
+                "updated": format_timestamp(project.updated_unix_s),
                 "revision": project.revision,
                 "ports": plain_ports(project.ports),
                 "restarts": sum(count.restarts for count in project.slots),
@@ -116,12 +116,12 @@ class NodesView:
         return (
             node.record.name,
             _role(node),
-            word(node.condition),
-            word(node.record.availability),
+            enum_name(node.condition),
+            enum_name(node.record.availability),
             info.advertise_address if info else "",
             str(node.tasks),
             *reserved_texts(node.reserved, info.capacity if info else None),
-            ", ".join(word(fault.kind) for fault in node.faults),
+            ", ".join(enum_name(fault.kind) for fault in node.faults),
         )
 
     def plain(self) -> object:
@@ -142,9 +142,9 @@ class NodesView:
             "id": node.record.node_id,
             "name": node.record.name,
             "address": info.advertise_address if info else "",
-            "condition": word(node.condition),
-            "faults": [word(fault.kind) for fault in node.faults],
-            "availability": word(node.record.availability),
+            "condition": enum_name(node.condition),
+            "faults": [enum_name(fault.kind) for fault in node.faults],
+            "availability": enum_name(node.record.availability),
             "labels": dict(node.record.labels),
             "capacity": plain_capacity(info.capacity if info else None),
             "reserved": plain_capacity(node.reserved),
@@ -173,9 +173,9 @@ class MembersView:
             tuple(
                 (
                     member.name or member.node_id,
-                    word(member.state),
-                    word(member.seen),
-                    word(member.heard),
+                    enum_name(member.state),
+                    enum_name(member.seen),
+                    enum_name(member.heard),
                     "" if member.last_contact_s is None else f"{member.last_contact_s:.1f} s",
                     "" if member.rtt_s is None else f"{member.rtt_s * 1000:.1f} ms",
                     str(member.life),
@@ -195,9 +195,9 @@ class MembersView:
                 "address": str(member.address or ""),
                 "life": member.life,
                 "incarnation": member.incarnation,
-                "state": word(member.state),
-                "seen": word(member.seen),
-                "heard": word(member.heard),
+                "state": enum_name(member.state),
+                "seen": enum_name(member.seen),
+                "heard": enum_name(member.heard),
                 "heard_from": member.heard_from or "",
                 "last_contact_s": member.last_contact_s,
                 "rtt_s": member.rtt_s,
@@ -221,8 +221,8 @@ class EventsView:
             ("AGE", "LEVEL", "SUBJECT", "WHAT"),
             tuple(
                 (
-                    age(event.unix_s, self.now_s),
-                    word(event.level),
+                    format_age(event.unix_s, self.now_s),
+                    enum_name(event.level),
                     event.subject,
                     f"{event.message} (by {event.by})" if event.by else event.message,
                 )
@@ -235,9 +235,9 @@ class EventsView:
         return [
             {
                 "sequence": event.sequence,
-                "time": instant(event.unix_s),
-                "kind": word(event.kind),
-                "level": word(event.level),
+                "time": format_timestamp(event.unix_s),
+                "kind": enum_name(event.kind),
+                "level": enum_name(event.level),
                 "subject": event.subject,
                 "message": event.message,
                 "reason": event.reason,
@@ -271,7 +271,7 @@ class HistoryView:
             tuple(
                 (
                     str(revision.revision),
-                    age(revision.created_unix_s, self.now_s),
+                    format_age(revision.created_unix_s, self.now_s),
                     revision.by,
                     short_digests(revision.spec.pinned_image.reference),
                     str(revision.spec.mode.replicas),
@@ -286,7 +286,7 @@ class HistoryView:
     def _notes(self, record: ServiceRecord) -> list[str]:
         notes = []
         if running := self._task_count(record):
-            notes.append(f"{counted(running, 'task')} {'run' if running > 1 else 'runs'} it")
+            notes.append(f"{pluralize(running, 'task')} {'run' if running > 1 else 'runs'} it")
         if (share := self._traffic_percent(record)) is not None:
             notes.append(f"gets {share} % of the traffic")
         if failure := self._failure(record):
@@ -328,17 +328,17 @@ class HistoryView:
                 "project": revision.project,
                 "service": revision.spec.name,
                 "revision": int(revision.revision),
-                "created": instant(revision.created_unix_s),
+                "created": format_timestamp(revision.created_unix_s),
                 "by": revision.by,
                 "image": revision.spec.task.container.image.reference,
                 "image_digest": revision.spec.image_pin.digest if revision.spec.image_pin else None,
-                "mode": word(revision.spec.mode.kind),
+                "mode": enum_name(revision.spec.mode.kind),
                 "replicas": revision.spec.mode.replicas,
                 "reverted_from": revision.reverted_from,
                 "vip": revision.vip,
                 "tasks": self._task_count(revision),
                 "is_failed": self._is_failed(revision),
-                "outcome": word(revision.outcome),
+                "outcome": enum_name(revision.outcome),
                 "traffic_percent": self._traffic_percent(revision),
             }
             for revision in self.revisions
@@ -370,7 +370,7 @@ class OrphansView:
                 else "",
                 "task_id": orphan.task_id,
                 "node": node,
-                "state": word(orphan.attempt.state) if orphan.attempt else "",
+                "state": enum_name(orphan.attempt.state) if orphan.attempt else "",
             }
             for node, orphans in self.found
             for orphan in orphans

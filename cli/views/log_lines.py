@@ -6,7 +6,7 @@ import codecs
 import zlib
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from dray.cli.views.text import instant
+from dray.cli.views.text import format_timestamp
 
 if TYPE_CHECKING:
     from dray.names import TaskId
@@ -78,5 +78,5 @@ class LinePrinter:
                 color = _COLORS[zlib.crc32(name.encode()) % len(_COLORS)]
                 head = f"\x1b[{color}m{head}\x1b[0m"
         if self._has_time:
-            head += f"{instant(line.unix_ns / 1e9)} "
+            head += f"{format_timestamp(line.unix_ns / 1e9)} "
         return head

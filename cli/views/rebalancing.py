@@ -6,16 +6,16 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import instant, word
+from dray.cli.views.text import enum_name, format_timestamp
 
 if TYPE_CHECKING:
     from dray.views import RebalanceRun
 
-__all__ = ["RunView"]
+__all__ = ["RebalanceRunView"]
 
 
 @dataclass(frozen=True, slots=True)
-class RunView:
+class RebalanceRunView:
     """The result of one rebalancing run."""
 
     run: RebalanceRun
@@ -33,11 +33,11 @@ class RunView:
         run = self.run
         return {
             "run_id": run.run_id,
-            "goal": word(run.goal),
+            "goal": enum_name(run.goal),
             "reason": run.reason,
             "by": run.by,
-            "started": instant(run.started_unix_s),
-            "ended": instant(run.ended_unix_s),
+            "started": format_timestamp(run.started_unix_s),
+            "ended": format_timestamp(run.ended_unix_s),
             "moved": run.moved,
             "failed": run.failed,
         }

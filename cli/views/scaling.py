@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from dray.cli.views.text import counted
+from dray.cli.views.text import pluralize
 
 if TYPE_CHECKING:
     from dray.views import ScalingWish, ServiceScaling
@@ -38,7 +38,7 @@ def _recommendation_line(advice: ScalingWish) -> str:
             f"{advice.target}: unknown, as {advice.problem}; the service does not shrink meanwhile"
         )
     numbers = f"{advice.measured:.4g} for each replica, the target is {advice.goal:.4g}"
-    return f"{advice.target}: {numbers}: asks for {counted(advice.replicas, 'replica')}"
+    return f"{advice.target}: {numbers}: asks for {pluralize(advice.replicas, 'replica')}"
 
 
 def plain_scaling(scaling: ServiceScaling | None) -> object:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import age, instant
+from dray.cli.views.text import format_age, format_timestamp
 
 if TYPE_CHECKING:
     from dray.views import GetSecretsKeysResponse, SecretsKey
@@ -34,7 +34,7 @@ class SecretsKeysView:
         role = "encrypts and decrypts" if key.is_sealing else "opens"
         if not key.created_unix_s:
             return f"{role}; the first key"
-        return f"{role}; created {age(key.created_unix_s, self.now_s)} ago"
+        return f"{role}; created {format_age(key.created_unix_s, self.now_s)} ago"
 
     def plain(self) -> object:
         """Return an object; its keys are stable across versions."""
@@ -42,7 +42,7 @@ class SecretsKeysView:
             "keys": [
                 {
                     "id": f"{key.number:08x}",
-                    "created": instant(key.created_unix_s) if key.created_unix_s else None,
+                    "created": format_timestamp(key.created_unix_s) if key.created_unix_s else None,
                     "sealing": key.is_sealing,
                 }
                 for key in self.reply.keys

@@ -6,20 +6,20 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.storage.core import NAMELESS, images_by_name, shown_name
+from dray.cli.storage.core import UNTAGGED_NAME, images_by_name, volume_display_name
 from dray.cli.views.tables import Table
-from dray.cli.views.text import age, bytes_text, counted, instant
+from dray.cli.views.text import bytes_text, format_age, format_timestamp, pluralize
 from dray.images import short_digests
 
 if TYPE_CHECKING:
-    from dray.cli.storage.core import PlacedVolume, Prune
+    from dray.cli.storage.core import NodePrunePlan, PlacedVolume
     from dray.views import StorageAnswer, StoredImage, StoredVolume
 
 __all__ = ["DiskView", "ImagesView", "VolumesView", "prune_lines"]
 
 NODES_NAMED_MAX: Final = 3
 IMAGES_SHOWN_MAX: Final = 10  # of one node, before they are removed
-ID_SHOWN: Final = 12  # characters, as Docker shows
+SHORT_ID_LENGTH: Final = 12  # characters, as Docker shows
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,9 +34,9 @@ class ImagesView:
         rows = [
             (
                 placed.name if placed.image.tags else _untagged_name(placed.image),
-                placed.image.image_id.removeprefix("sha256:")[:ID_SHOWN],
+                placed.image.image_id.removeprefix("sha256:")[:SHORT_ID_LENGTH],
                 bytes_text(placed.image.size_bytes),
-                age(placed.image.created_unix_s, self.now_s),
+                format_age(placed.image.created_unix_s, self.now_s),
                 _nodes_text(placed.nodes, len(self.nodes)),
                 str(placed.containers or ""),
             )
@@ -57,7 +57,7 @@ class ImagesView:
                 "tags": list(image.tags),
                 "digests": list(image.digests),
                 "size_bytes": image.size_bytes,
-                "created": instant(image.created_unix_s),
+                "created": format_timestamp(image.created_unix_s),
                 "containers": image.containers,
             }
             for node, storage in self.nodes.items()
@@ -67,7 +67,7 @@ class ImagesView:
 
 def _untagged_name(image: StoredImage) -> str:
     """Return the name of an image that was pulled by its digest, or "<none>"."""
-    return short_digests(image.digests[0]) if image.digests else NAMELESS
+    return short_digests(image.digests[0]) if image.digests else UNTAGGED_NAME
 
 
 def _nodes_text(names: Sequence[str], total: int) -> str:
@@ -87,10 +87,10 @@ class VolumesView:
         """Return one row per volume."""
         rows = tuple(
             (
-                shown_name(placed.volume),
+                volume_display_name(placed.volume),
                 placed.node,
                 "" if placed.volume.size_bytes is None else bytes_text(placed.volume.size_bytes),
-                age(placed.volume.created_unix_s, self.now_s),
+                format_age(placed.volume.created_unix_s, self.now_s),
                 placed.volume.driver,
                 ", ".join((*placed.volume.users, *_stale_note(placed.volume))),
             )
@@ -112,7 +112,7 @@ class VolumesView:
                 "project": placed.volume.project,
                 "key": placed.volume.key,
                 "driver": placed.volume.driver,
-                "created": instant(placed.volume.created_unix_s),
+                "created": format_timestamp(placed.volume.created_unix_s),
                 "size_bytes": placed.volume.size_bytes,
                 "used_by": list(placed.volume.users),
                 "generation": placed.volume.generation,
@@ -127,9 +127,9 @@ def _stale_note(volume: StoredVolume) -> tuple[str, ...]:
     return (f"stale copy{generation}",) if volume.is_stale else ()
 
 
-def prune_lines(prune: Prune) -> list[str]:
+def prune_lines(prune: NodePrunePlan) -> list[str]:
     """List what would be pruned from a node, for the confirmation prompt."""
-    lines = [f"{prune.node}: {counted(len(prune.images), 'image')}"]
+    lines = [f"{prune.node}: {pluralize(len(prune.images), 'image')}"]
     if prune.cache_bytes:
         lines[0] += f", {bytes_text(prune.cache_bytes)} of build cache"
     names = prune.names
@@ -137,8 +137,8 @@ def prune_lines(prune: Prune) -> list[str]:
     if len(names) > IMAGES_SHOWN_MAX:
         lines.append(f"    and {len(names) - IMAGES_SHOWN_MAX} more")
     if prune.volumes:  # all are named, since their data is lost
-        lines[0] += f", {counted(len(prune.volumes), 'volume')} with all data"
-        lines += [f"    {shown_name(volume)}" for volume in prune.volumes]
+        lines[0] += f", {pluralize(len(prune.volumes), 'volume')} with all data"
+        lines += [f"    {volume_display_name(volume)}" for volume in prune.volumes]
     return lines
 
 
@@ -179,7 +179,7 @@ def _usage_cells(storages: Sequence[StorageAnswer]) -> tuple[str, ...]:
     return (
         f"{bytes_text(sum(map(_images_bytes, storages)))} in {images}",
         bytes_text(sum(map(_unused_bytes, storages))),
-        f"{size if None not in sizes else 'unknown'} in {counted(volumes, 'volume')}",
+        f"{size if None not in sizes else 'unknown'} in {pluralize(volumes, 'volume')}",
         bytes_text(sum(storage.build_cache_bytes or 0 for storage in storages)),
     )
 

@@ -10,7 +10,7 @@ from dray.cli.views.tables import Table
 if TYPE_CHECKING:
     from dray.cli.swarm.core.plan import Plan
 
-__all__ = ["SwarmMovedView", "SwarmPlanView"]
+__all__ = ["SwarmMigratedView", "SwarmPlanView"]
 
 _MOVES: Final = {
     "beside": "starts here before it stops there",
@@ -50,7 +50,7 @@ class SwarmPlanView:
 
 
 @dataclass(frozen=True, slots=True)
-class SwarmMovedView:
+class SwarmMigratedView:
     """Stacks that have moved, step by step, and how long some of their services paused."""
 
     steps: tuple[tuple[tuple[str, ...], float], ...]

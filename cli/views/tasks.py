@@ -7,7 +7,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import age, instant, plain_ports, ports_text, task_state, word
+from dray.cli.views.text import (
+    enum_name,
+    format_age,
+    format_timestamp,
+    plain_ports,
+    ports_text,
+    task_state,
+)
 from dray.crash_loops import restart_count
 from dray.images import short_digests
 
@@ -43,7 +50,7 @@ class TasksView:
             state_text(task),
             task.node_name,
             str(revision_of(task) or ""),
-            age(observed.since_unix_s, self.now_s) if observed else "",
+            format_age(observed.since_unix_s, self.now_s) if observed else "",
             str(restarts_of(task)) if observed else "",
             ports_text(task.ports),
             short_digests(task.image),
@@ -63,11 +70,11 @@ class TasksView:
             "slot": task.slot.slot,
             "task_id": task.task_id or "",
             "node": task.node_name,
-            "state": task_state(task) if task.is_replaced else word(task.state),
-            "health": word(observed.health) if observed and _is_reported(task) else "",
+            "state": task_state(task) if task.is_replaced else enum_name(task.state),
+            "health": enum_name(observed.health) if observed and _is_reported(task) else "",
             "image": task.image,
             "address": observed.address if observed else "",
-            "since": instant(observed.since_unix_s) if observed else "",
+            "since": format_timestamp(observed.since_unix_s) if observed else "",
             "exit_code": observed.exit_code if observed else None,
             "attempt": observed.attempt if observed else None,
             "reason": task.reason,

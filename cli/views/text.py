@@ -14,20 +14,20 @@ if TYPE_CHECKING:
 
 __all__ = [
     "CRASH_LOOP",
-    "age",
     "bytes_text",
-    "counted",
     "cpus",
-    "instant",
+    "enum_name",
+    "format_age",
+    "format_timestamp",
     "plain_capacity",
     "plain_ports",
     "plain_rollout",
+    "pluralize",
     "ports_text",
     "requests_text",
     "reserved_texts",
     "slots_text",
     "task_state",
-    "word",
 ]
 
 CRASH_LOOP: Final = "crash-loop"
@@ -35,7 +35,7 @@ _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 _AGE_UNITS: Final = ((86_400.0, "d"), (3_600.0, "h"), (60.0, "min"), (1.0, "s"))
 
 
-def word(value: enum.Enum | None) -> str:
+def enum_name(value: enum.Enum | None) -> str:
     """Return an enumeration's value as users write it: lower case; empty for None."""
     return "" if value is None else value.name.lower()
 
@@ -44,17 +44,17 @@ def task_state(task: Task) -> str:
     """Return the state of a task in one word, for people."""
     if task.is_replaced and task.state.name == "STOPPING":
         return "replaced"
-    return CRASH_LOOP if task.is_crash_looping else word(task.state)
+    return CRASH_LOOP if task.is_crash_looping else enum_name(task.state)
 
 
 def slots_text(slots: Sequence[SlotStateCount]) -> str:
     """Return slots by state, "2 running, 1 crash-loop"; empty without any."""
-    counts = [(slot.count - slot.crash_looping, word(slot.state)) for slot in slots]
+    counts = [(slot.count - slot.crash_looping, enum_name(slot.state)) for slot in slots]
     counts.append((sum(slot.crash_looping for slot in slots), CRASH_LOOP))
     return ", ".join(f"{count} {state}" for count, state in counts if count)
 
 
-def instant(unix_s: float) -> str:
+def format_timestamp(unix_s: float) -> str:
     """Return a moment as ISO 8601 in UTC, to the millisecond; empty for 0: not known."""
     if not unix_s:
         return ""
@@ -62,7 +62,7 @@ def instant(unix_s: float) -> str:
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def age(unix_s: float, now_s: float) -> str:
+def format_age(unix_s: float, now_s: float) -> str:
     """Return how long ago a moment was, in one unit: "5 s", "3 h"; empty for 0: not known."""
     if not unix_s:
         return ""
@@ -114,7 +114,7 @@ def plain_rollout(rollout: Rollout | None) -> dict[str, object] | None:
         return None
     canary = rollout.canary
     return {
-        "state": word(rollout.state),
+        "state": enum_name(rollout.state),
         "from_revision": rollout.from_revision,
         "to_revision": rollout.to_revision,
         "updated": rollout.updated,
@@ -126,7 +126,7 @@ def plain_rollout(rollout: Rollout | None) -> dict[str, object] | None:
             "step": canary.step,
             "steps": canary.steps,
             "percent": canary.percent,
-            "until": instant(canary.until_unix_s),
+            "until": format_timestamp(canary.until_unix_s),
             "is_held": canary.is_held,
             "old": {"requests": canary.old_requests, "errors": canary.old_errors},
             "new": {"requests": canary.new_requests, "errors": canary.new_errors},
@@ -148,7 +148,7 @@ def plain_capacity(capacity: NodeCapacity | None) -> dict[str, object] | None:
     }
 
 
-def counted(number: int, noun: str) -> str:
+def pluralize(number: int, noun: str) -> str:
     """Return a number with its noun: "1 task", "2 tasks"."""
     return f"{number} {noun}{'s' * (number != 1)}"
 
@@ -180,7 +180,7 @@ def _port_range_text(ports: Sequence[PublishedPort]) -> str:
     published = _range(first.published, last.published_end or last.published)
     host = f"[{first.host_ip}]" if ":" in first.host_ip else first.host_ip
     where = f"{host}:{published}" if host else published
-    return f"{where}->{_range(first.target, last.target)}/{word(first.protocol)}"
+    return f"{where}->{_range(first.target, last.target)}/{enum_name(first.protocol)}"
 
 
 def _range(first: int, last: int) -> str:
@@ -195,8 +195,8 @@ def plain_ports(ports: Iterable[PublishedPort]) -> list[dict[str, object]]:
         {
             "published": port.published,
             "target": port.target,
-            "protocol": word(port.protocol),
-            "mode": word(port.mode),
+            "protocol": enum_name(port.protocol),
+            "mode": enum_name(port.mode),
             "host_ip": port.host_ip,
         }
         for port in ports

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from dray.cli.views.tables import Table
-from dray.cli.views.text import age, bytes_text, cpus, task_state, word
+from dray.cli.views.text import bytes_text, cpus, enum_name, format_age, task_state
 from dray.views import SlotState
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ __all__ = ["TopState"]
 K = TypeVar("K")
 V = TypeVar("V")
 
-LINES_AROUND: Final = 6  # summary, headings and space
+NON_TABLE_LINES: Final = 6  # summary, headings and space
 ROWS_MIN: Final = 2  # of each table, however small the terminal
 _BAR_WIDTH: Final = 10
 _HEALTHY_STATES: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
@@ -79,7 +79,7 @@ class TopState:
             lines: Height of the terminal.
             now_s: The wall clock.
         """
-        rows = max(0, lines - LINES_AROUND)
+        rows = max(0, lines - NON_TABLE_LINES)
         nodes = self.nodes(max(ROWS_MIN, rows // 3, rows - len(self._tasks)))
         return nodes, self.tasks(max(ROWS_MIN, rows - len(nodes.rows)), now_s)
 
@@ -126,10 +126,10 @@ def _is_healthy(node: Node) -> bool:
 
 def _node_row(node: Node) -> tuple[str, ...]:
     info, usage = node.info, node.usage
-    faults = "".join(f", {word(fault.kind)}" for fault in node.faults)
-    availability = word(node.record.availability)
+    faults = "".join(f", {enum_name(fault.kind)}" for fault in node.faults)
+    availability = enum_name(node.record.availability)
     aside = "" if availability == "active" else f", {availability}"
-    condition = f"{word(node.condition)}{aside}{faults}"
+    condition = f"{enum_name(node.condition)}{aside}{faults}"
     if info is None or usage is None:
         return (node.record.name, condition, "unknown", "unknown", str(node.tasks))
     capacity = info.capacity
@@ -155,7 +155,7 @@ def _requests(task: Task) -> str:
 
 def _task_row(task: Task, now_s: float) -> tuple[str, ...]:
     slot, usage = task.slot, task.usage
-    since = age(task.observed.since_unix_s, now_s) if task.observed else ""
+    since = format_age(task.observed.since_unix_s, now_s) if task.observed else ""
     return (
         f"{slot.project}/{slot.service}.{slot.slot}",
         task_state(task),

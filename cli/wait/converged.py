@@ -18,7 +18,7 @@ from dray.cli.exit_status import ExitCode
 from dray.cli.settings import OutputFormat
 from dray.cli.views.changes import ChangesView, brief_lines, change_lines
 from dray.cli.views.text import ports_text, requests_text, slots_text
-from dray.cli.wait.crashes import Crashes
+from dray.cli.wait.crashes import CrashTracker
 from dray.errors import Unavailable
 from dray.model import JOB_KINDS, DependencyCondition, PublishedPort
 from dray.views import (
@@ -35,7 +35,15 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["Outcome", "Progress", "Standing", "finish", "has_ended", "until_ended", "wait_for"]
+__all__ = [
+    "Outcome",
+    "Progress",
+    "ServiceProgress",
+    "finish",
+    "has_ended",
+    "wait_for",
+    "wait_for_outcome",
+]
 
 PORTS_SHOWN_MAX: Final = 5  # of one service in its line
 PROBLEMS_SHOWN_MAX: Final = 3  # of one service when the wait is over
@@ -63,7 +71,7 @@ _OUTCOME_BY_ROLLOUT_STATE: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class ServiceProgress:
     """The progress of one service.
 
     Attributes:
@@ -107,7 +115,7 @@ class Progress:
         self._is_promotion = is_promotion
         self._services: dict[str, Service] = {}
         self._last_lines: dict[str, str] = {}
-        self._crashes = Crashes()
+        self._crashes = CrashTracker()
 
     def fold(self, changes: Iterable[ObjectChange], now_s: float = 0.0) -> list[str]:
         """Apply changes seen at a monotonic time; return a line for each service that changed."""
@@ -215,7 +223,7 @@ class Progress:
         is_own = rollout is not None and rollout.to_revision >= revision
         if service.is_converged or (is_own and self._awaits_promotion(service)):
             return Outcome.CONVERGED
-        if self._crashes.is_hopeless(name) and _running_update(service) is None:
+        if self._crashes.has_crash_looped_too_long(name) and _running_update(service) is None:
             return Outcome.CRASH_LOOP  # an update has its own failure action
         return Outcome.FAILED if has_ended(service) else Outcome.PENDING
 
@@ -243,22 +251,24 @@ class Progress:
         ]
         return max(pauses, default=0.0)
 
-    def standings(self) -> list[Standing]:
+    def service_progress(self) -> list[ServiceProgress]:
         """Return each service's progress, sorted by name."""
         return [
             self._describe_service(name, revision, self._services.get(name))
             for name, revision in sorted(self._wanted.items())
         ]
 
-    def _describe_service(self, name: str, revision: int, service: Service | None) -> Standing:
+    def _describe_service(
+        self, name: str, revision: int, service: Service | None
+    ) -> ServiceProgress:
         if service is None:
-            return Standing(name, 0, 0, "waits", (), Outcome.PENDING)
+            return ServiceProgress(name, 0, 0, "waits", (), Outcome.PENDING)
         rollout = _running_update(service)
         looping = sum(count.crash_looping for count in service.slots if count.state in _DONE_STATES)
         done, desired = _done_count(service) - looping, service.desired
         if rollout is not None:
             done, desired = rollout.updated, rollout.total
-        return Standing(
+        return ServiceProgress(
             name,
             min(done, desired),
             desired,
@@ -289,7 +299,9 @@ class Progress:
     def blocked(self) -> list[str]:
         """Return the services that have not converged, failed ones first."""
         unconverged = [
-            standing for standing in self.standings() if standing.outcome is not Outcome.CONVERGED
+            standing
+            for standing in self.service_progress()
+            if standing.outcome is not Outcome.CONVERGED
         ]
         unconverged.sort(key=lambda standing: standing.outcome is Outcome.PENDING)
         return [standing.service for standing in unconverged]
@@ -415,7 +427,7 @@ async def finish(
     Args:
         client: The cluster.
         context: Where to write.
-        given: The flags of `dray.cli.command_line.arguments.add_waiting`.
+        given: The flags of `dray.cli.command_line.arguments.add_wait_flags`.
         project: The project whose services are waited for.
         view: The changes.
         is_promotion: The write promoted a canary update.
@@ -444,21 +456,21 @@ async def wait_for(
     client: Client, context: Context, project: str, progress: Progress, limit_s: float
 ) -> ExitCode:
     """Show the progress of services until they converge, fail or time out."""
-    from dray.cli.screen.progress import shown_progress
-    from dray.cli.wait.last_words import last_words
+    from dray.cli.screen.progress import progress_display
+    from dray.cli.wait.log_tails import fetch_log_tails
 
     outcome = Outcome.PENDING
     try:
         with contextlib.suppress(TimeoutError):
             began_s = asyncio.get_running_loop().time()
             async with asyncio.timeout(limit_s) as limit:
-                with shown_progress(context, progress) as show:
+                with progress_display(context, progress) as show:
 
                     def follow(lines: list[str]) -> None:
                         show(lines)
                         limit.reschedule(began_s + limit_s + progress.pauses_s())
 
-                    outcome = await until_ended(client, project, progress, follow)
+                    outcome = await wait_for_outcome(client, project, progress, follow)
         if outcome is Outcome.CONVERGED:
             for line in progress.warnings():
                 context.warn(f"warning: {line}")
@@ -468,7 +480,7 @@ async def wait_for(
             is_rollout = outcome in (Outcome.ROLLED_BACK, Outcome.PAUSED)
             for line in progress.failures() if is_rollout else progress.problems():
                 context.warn(line)
-        lines = await last_words(client, project, blocked)
+        lines = await fetch_log_tails(client, project, blocked)
         context.err.writelines(f"{line}\n" for line in lines)
     except asyncio.CancelledError:
         context.warn(
@@ -483,7 +495,7 @@ async def wait_for(
     return status
 
 
-async def until_ended(
+async def wait_for_outcome(
     client: Client, project: str, progress: Progress, show: Callable[[list[str]], None]
 ) -> Outcome:
     """Watch a project until the awaited services have converged or failed."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cli.views.text import counted
+from dray.cli.views.text import pluralize
 from dray.model import JOB_KINDS
 from dray.views import Service
 
-__all__ = ["CRASH_LOOP_WAIT_S", "Crashes"]
+__all__ = ["CRASH_LOOP_WAIT_S", "CrashTracker"]
 
 # Many applications exit until their database accepts connections, which can take this long.
 CRASH_LOOP_WAIT_S: Final = 60.0
@@ -29,10 +29,10 @@ class _RestartHistory:
     restarts: int
     new_restarts: int = 0
     looping_since_s: float | None = None
-    is_hopeless: bool = False
+    has_crash_looped_too_long: bool = False
 
 
-class Crashes:
+class CrashTracker:
     """The crashes of services since the wait began."""
 
     def __init__(self) -> None:
@@ -48,19 +48,19 @@ class Crashes:
         added = max(0, restarts - seen.restarts)
         seen.restarts, seen.new_restarts = restarts, seen.new_restarts + added
         if not any(count.crash_looping for count in service.slots):
-            seen.looping_since_s, seen.is_hopeless = None, False
+            seen.looping_since_s, seen.has_crash_looped_too_long = None, False
         elif seen.looping_since_s is None:
             seen.looping_since_s = now_s
         elif added and now_s - seen.looping_since_s >= CRASH_LOOP_WAIT_S:
-            seen.is_hopeless = True
+            seen.has_crash_looped_too_long = True
 
-    def is_hopeless(self, name: str) -> bool:
+    def has_crash_looped_too_long(self, name: str) -> bool:
         """Return whether a service has been in a crash loop for too long to wait any longer."""
-        return name in self._seen and self._seen[name].is_hopeless
+        return name in self._seen and self._seen[name].has_crash_looped_too_long
 
     def warnings(self, name: str) -> tuple[str, ...]:
         """Return a warning for a service that crashed during the wait and has recovered."""
         count = self._seen[name].new_restarts if name in self._seen else 0
         if not count:
             return ()
-        return (f"{counted(count, 'restart')} before it stayed up; `dray ps -a` shows why",)
+        return (f"{pluralize(count, 'restart')} before it stayed up; `dray ps -a` shows why",)

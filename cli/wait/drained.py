@@ -10,12 +10,12 @@ from dray.views import PlannedActionKind, SlotState
 if TYPE_CHECKING:
     from dray.client import Client
 
-__all__ = ["stays"]
+__all__ = ["describe_unmovable_tasks"]
 
 _ACTIVE_STATES: Final = frozenset({SlotState.RUNNING, SlotState.STARTING, SlotState.UNHEALTHY})
 
 
-async def stays(client: Client, node: str) -> str:
+async def describe_unmovable_tasks(client: Client, node: str) -> str:
     """Describe the tasks that could not leave a node if it were drained now; empty if all can.
 
     Call this before the drain: once tasks are moving, they cannot be told from those that stay.

@@ -19,15 +19,15 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["tell_overwritten", "was_replaced"]
+__all__ = ["warn_about_overwritten", "was_replaced"]
 
-ASKED_MAX: Final = 50  # each takes a call, and nobody reads more
+SERVICES_CHECKED_MAX: Final = 50  # each takes a call, and nobody reads more
 _CHANGED: Final = (ChangeKind.REPLACED, ChangeKind.UPDATED)
 _GONE: Final = (ChangeKind.REMOVED, ChangeKind.KEPT)
 _RESTART_PATH: Final = "x-dray restart"  # the same file, with new tasks
 
 
-async def tell_overwritten(
+async def warn_about_overwritten(
     client: Client,
     context: Context,
     project: str,
@@ -44,7 +44,9 @@ async def tell_overwritten(
         read_ago_s: How long before the response the file was read, seconds.
     """
     with contextlib.suppress(DrayError):  # the write succeeded; the warning is optional
-        for change in [change for change in changes if change.kind in _CHANGED][:ASKED_MAX]:
+        for change in [change for change in changes if change.kind in _CHANGED][
+            :SERVICES_CHECKED_MAX
+        ]:
             new, old = [
                 (await client.get_service(project, change.service, number)).service
                 for number in (change.revision, change.old_revision)
@@ -72,7 +74,9 @@ async def was_replaced(
     """
     is_replaced = False
     with contextlib.suppress(DrayError):
-        for change in [change for change in changes if change.kind not in _GONE][:ASKED_MAX]:
+        for change in [change for change in changes if change.kind not in _GONE][
+            :SERVICES_CHECKED_MAX
+        ]:
             name = f"{project}/{change.service}"
             try:
                 service = (await client.get_service(project, change.service)).service

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.exit_status import ExitCode
 from dray.cli.screen.status_line import StatusLine
-from dray.cli.views.rebalancing import RunView
-from dray.cli.views.text import counted
+from dray.cli.views.rebalancing import RebalanceRunView
+from dray.cli.views.text import pluralize
 
 if TYPE_CHECKING:
     from dray.cli.context import Context
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 __all__ = ["finish"]
 
-LOOK_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 
 
 async def finish(client: Client, context: Context, run_id: RequestId, limit_s: float) -> ExitCode:
@@ -43,7 +43,7 @@ async def finish(client: Client, context: Context, run_id: RequestId, limit_s: f
     if run is None:
         context.warn("another rebalancing was started meanwhile: see `dray events`")
         return ExitCode.REFUSED
-    context.show(RunView(run))
+    context.show(RebalanceRunView(run))
     return ExitCode.ROLLED_BACK if run.failed else ExitCode.CONVERGED
 
 
@@ -54,10 +54,10 @@ async def _wait_for_run(client: Client, run_id: RequestId, line: StatusLine) -> 
         run = (await client.get_rebalancing()).run
         is_mine = run is not None and run.run_id == run_id
         if run is not None and is_mine:
-            line.show(f"{counted(run.moved, 'task')} moved, {len(run.moves)} still moving")
+            line.show(f"{pluralize(run.moved, 'task')} moved, {len(run.moves)} still moving")
             if run.ended_unix_s:
                 return run
         elif is_known:
             return None
         is_known = is_mine
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_INTERVAL_S)

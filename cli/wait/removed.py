@@ -12,14 +12,14 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["after_removal", "until_ended", "until_gone"]
+__all__ = ["retry_after_removal", "wait_until_project_gone", "wait_until_tasks_gone"]
 
 _POLL_INTERVAL_S: Final = 0.5
 
 T = TypeVar("T")
 
 
-async def after_removal(
+async def retry_after_removal(
     client: Client,
     context: Context,
     project: str,
@@ -46,7 +46,7 @@ async def after_removal(
         context.warn(f"project {project} is being removed: waiting for that")
         try:
             async with asyncio.timeout(timeout_s):
-                await until_gone(client, project)
+                await wait_until_project_gone(client, project)
         except TimeoutError:
             raise refused from None
     return await call()
@@ -61,7 +61,7 @@ async def _is_being_removed(client: Client, project: str) -> bool:
     return summary is not None and summary.is_removing
 
 
-async def until_gone(
+async def wait_until_project_gone(
     client: Client, project: str, say: Callable[[str], None] = lambda _: None
 ) -> None:
     """Watch a project until it no longer exists.
@@ -71,7 +71,7 @@ async def until_gone(
         project: The project.
         say: Receives progress messages.
     """
-    from dray.cli.views.text import counted
+    from dray.cli.views.text import pluralize
     from dray.views import WatchKind
 
     exists = False
@@ -84,17 +84,17 @@ async def until_gone(
             if change.project is not None:
                 exists = True
                 left = sum(slot.count for slot in change.project.slots)
-                what = f"{counted(left, 'container')} still stopping" if left else "cleaning up"
+                what = f"{pluralize(left, 'container')} still stopping" if left else "cleaning up"
                 say(f"project {project}: {what}")
         if reply.is_complete and not exists:
             return
 
 
-async def until_ended(
+async def wait_until_tasks_gone(
     client: Client, project: str, services: list[str], say: Callable[[str], None]
 ) -> None:
-    """Wait until no task of removed services is left; the arguments are those of `until_gone`."""
-    from dray.cli.views.text import counted
+    """Wait until no task of removed services is left; see `wait_until_project_gone`."""
+    from dray.cli.views.text import pluralize
     from dray.clock import SystemClock
 
     while True:
@@ -102,5 +102,5 @@ async def until_ended(
         left = sum(task.slot.service in services for task in tasks if task.task_id is not None)
         if not left:
             return
-        say(f"{', '.join(services)}: {counted(left, 'container')} still stopping")
+        say(f"{', '.join(services)}: {pluralize(left, 'container')} still stopping")
         await SystemClock().sleep(_POLL_INTERVAL_S)

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from pathlib import PurePosixPath
 from typing import IO, TYPE_CHECKING, Final
 
-from dray.cli.watching.core import Work
+from dray.cli.watching.core import WatchActions
 from dray.errors import DrayError, FailedPrecondition
 from dray.views import CopyOptions, ExecStart, SlotState, TaskTarget
 
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from dray.names import TaskId
     from dray.views import Task
 
-__all__ = ["Containers"]
+__all__ = ["ContainerSync"]
 
-PIECE_BYTES: Final = 65_536
-SAID_BYTES_MAX: Final = 300  # of a failed command's output
+CHUNK_BYTES: Final = 65_536
+OUTPUT_TAIL_BYTES: Final = 300  # of a failed command's output
 _RUNNING_STATES: Final = (SlotState.RUNNING, SlotState.UNHEALTHY)
 
 
-class Containers:
+class ContainerSync:
     """The changes synced to a project's containers since their images were built.
 
     A new container, after a crash or a move, gets all of them.
@@ -38,7 +38,7 @@ class Containers:
         """Start without changes; `say` receives progress messages."""
         self._project = project
         self._say = say
-        self._accumulated: dict[str, Work] = {}
+        self._accumulated: dict[str, WatchActions] = {}
         self._synced: set[tuple[TaskId, int]] = set()  # up to date
         self._failed: set[tuple[TaskId, int]] = set()  # their failure was reported
 
@@ -51,17 +51,17 @@ class Containers:
         """Whether a new container needs nothing."""
         return not self._accumulated
 
-    def take(self, works: Mapping[str, Work]) -> None:
+    def take(self, works: Mapping[str, WatchActions]) -> None:
         """Add changes to those that new containers get."""
         for service, work in works.items():
-            total = self._accumulated.setdefault(service, Work())
+            total = self._accumulated.setdefault(service, WatchActions())
             total.removals = (total.removals - work.copies.keys()) | work.removals
             total.copies |= work.copies
             total.commands |= work.commands
             for path in work.removals:
                 total.copies.pop(path, None)
 
-    async def bring(self, client: Client, works: Mapping[str, Work]) -> None:
+    async def bring(self, client: Client, works: Mapping[str, WatchActions]) -> None:
         """Sync the given changes to running containers, and all changes so far to new ones.
 
         Raises:
@@ -76,7 +76,7 @@ class Containers:
             if task.state in _RUNNING_STATES and task.task_id and task.observed:
                 await self._sync_task(client, task, works.get(task.slot.service))
 
-    async def _sync_task(self, client: Client, task: Task, latest: Work | None) -> None:
+    async def _sync_task(self, client: Client, task: Task, latest: WatchActions | None) -> None:
         assert task.task_id is not None
         assert task.observed is not None
         key = (task.task_id, task.observed.attempt)
@@ -109,7 +109,7 @@ class Containers:
             self._say(f"{where}: {what} updated")
 
 
-def _split_removals(work: Work) -> tuple[set[str], set[str]]:
+def _split_removals(work: WatchActions) -> tuple[set[str], set[str]]:
     """Return the paths to remove before the copy, and those to remove after it.
 
     A copy never replaces a directory with a file or the reverse, so what changed its kind on this
@@ -130,7 +130,7 @@ async def _remove(client: Client, target: TaskTarget, paths: set[str]) -> None:
 
 async def _copy(client: Client, target: TaskTarget, files: Mapping[str, str]) -> None:
     async def pieces(archive: IO[bytes]) -> AsyncIterator[bytes]:
-        while piece := await asyncio.to_thread(archive.read, PIECE_BYTES):
+        while piece := await asyncio.to_thread(archive.read, CHUNK_BYTES):
             yield piece
 
     with tempfile.TemporaryFile() as archive:
@@ -172,7 +172,7 @@ async def _run(client: Client, target: TaskTarget, command: tuple[str, ...], use
     async with client.exec(ExecStart(target, command, user=user)) as session:
         async for output in session.output():
             output_tail = (output_tail + (output.stdout or b"") + (output.stderr or b""))[
-                -SAID_BYTES_MAX:
+                -OUTPUT_TAIL_BYTES:
             ]
             if output.exit_code:
                 text = output_tail.decode(errors="replace").strip()

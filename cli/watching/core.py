@@ -8,13 +8,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-__all__ = ["Rule", "Work", "rules_of", "work_for"]
+__all__ = ["WatchActions", "WatchRule", "parse_watch_rules", "plan_actions"]
 
 _RESTARTED: Final = "sync+restart"
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
+class WatchRule:
     """One entry of `develop.watch`.
 
     Attributes:
@@ -53,7 +53,7 @@ class Rule:
         """Return where a path goes in the container."""
         return posixpath.normpath(posixpath.join(self.target, posixpath.relpath(path, self.path)))
 
-    def loses(self, path: str) -> bool:
+    def may_remove(self, path: str) -> bool:
         """Return whether deleting a local path should delete its copy in the container.
 
         Not if the watched path itself is gone, and never an entire volume, whose data is not a
@@ -66,7 +66,7 @@ class Rule:
 
 
 @dataclass(slots=True)
-class Work:
+class WatchActions:
     """The actions for one service; the first field that is set supersedes those below it.
 
     Attributes:
@@ -86,7 +86,9 @@ class Work:
     commands: dict[tuple[str, ...], str] = field(default_factory=dict)
 
 
-def rules_of(config: Mapping[str, Any], services: Iterable[str] = ()) -> tuple[Rule, ...]:
+def parse_watch_rules(
+    config: Mapping[str, Any], services: Iterable[str] = ()
+) -> tuple[WatchRule, ...]:
     """Return the rules of a canonical config, of some services or of all."""
     wanted = frozenset(services)
     rules = []
@@ -98,7 +100,7 @@ def rules_of(config: Mapping[str, Any], services: Iterable[str] = ()) -> tuple[R
             if wanted and name not in wanted:
                 continue
             hook = entry.get("exec") or {}
-            rule = Rule(
+            rule = WatchRule(
                 name,
                 entry["path"],
                 entry["action"],
@@ -114,19 +116,21 @@ def rules_of(config: Mapping[str, Any], services: Iterable[str] = ()) -> tuple[R
     return tuple(rules)
 
 
-def work_for(changes: Mapping[str, bool], rules: Sequence[Rule]) -> dict[str, Work]:
+def plan_actions(
+    changes: Mapping[str, bool], rules: Sequence[WatchRule]
+) -> dict[str, WatchActions]:
     """Return the actions that changed files require, by service.
 
     Args:
         changes: Absolute paths, and whether each is there.
         rules: All rules.
     """
-    by_service: dict[str, Work] = {}
+    by_service: dict[str, WatchActions] = {}
     for path, exists in sorted(changes.items()):
         for rule in rules:
             if not rule.takes(path):
                 continue
-            work = by_service.setdefault(rule.service, Work())
+            work = by_service.setdefault(rule.service, WatchActions())
             match rule.action:
                 case "rebuild":
                     work.is_built = True
@@ -136,7 +140,7 @@ def work_for(changes: Mapping[str, bool], rules: Sequence[Rule]) -> dict[str, Wo
                     work.is_deployed = True
                 case _ if exists:
                     work.copies[rule.place(path)] = path
-                case _ if rule.loses(path):
+                case _ if rule.may_remove(path):
                     work.removals.add(rule.place(path))
                 case _:
                     continue

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.connection import connected
 from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.watching.containers import Containers
-from dray.cli.watching.core import Rule, Work, work_for
+from dray.cli.watching.containers import ContainerSync
+from dray.cli.watching.core import WatchActions, WatchRule, plan_actions
 from dray.errors import DrayError
 
 if TYPE_CHECKING:
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
 __all__ = ["watch"]
 
-LOOK_EVERY_MS: Final = 3_000  # to notice new containers
-GATHERED_MS: Final = 300  # an editor, or a branch that is checked out, writes many files
+POLL_INTERVAL_MS: Final = 3_000  # to notice new containers
+DEBOUNCE_MS: Final = 300  # an editor, or a branch that is checked out, writes many files
 SERVICES_SHOWN_MAX: Final = 5
-IGNORED: Final = (".git",)
+IGNORED_DIRECTORIES: Final = (".git",)
 
 Deploy = Callable[[argparse.Namespace, "Context"], int]
 
@@ -31,7 +31,7 @@ def watch(
     given: argparse.Namespace,
     context: Context,
     project: str,
-    rules: tuple[Rule, ...],
+    rules: tuple[WatchRule, ...],
     deploy: Deploy,
 ) -> ExitCode:
     """Keep services in sync with their local files.
@@ -60,25 +60,27 @@ def watch(
     def say(text: str) -> None:
         print(text, file=context.err, flush=True)
 
-    containers = Containers(project, say)
+    containers = ContainerSync(project, say)
     initial_files = {
         path: True for rule in rules if rule.is_first for path in _walk_files(rule.path)
     }
     initial_rules = [rule for rule in rules if rule.is_first]
     say(f"watching the files of {shown}; Ctrl-C stops watching, and the services keep running")
-    _apply_actions(given, context, deploy, containers, work_for(initial_files, initial_rules), say)
+    _apply_actions(
+        given, context, deploy, containers, plan_actions(initial_files, initial_rules), say
+    )
     paths = sorted({rule.path for rule in rules if os.path.exists(rule.path)})
     for changes in watchfiles.watch(
         *paths,
-        watch_filter=watchfiles.DefaultFilter(ignore_dirs=IGNORED),
-        step=GATHERED_MS,
-        rust_timeout=LOOK_EVERY_MS,
+        watch_filter=watchfiles.DefaultFilter(ignore_dirs=IGNORED_DIRECTORIES),
+        step=DEBOUNCE_MS,
+        rust_timeout=POLL_INTERVAL_MS,
         yield_on_timeout=True,
         raise_interrupt=False,
     ):
         paths_present = {path: True for _, changed in changes for path in _walk_files(changed)}
         paths_present |= {path: False for _, path in changes if not os.path.lexists(path)}
-        _apply_actions(given, context, deploy, containers, work_for(paths_present, rules), say)
+        _apply_actions(given, context, deploy, containers, plan_actions(paths_present, rules), say)
     return ExitCode.CONVERGED
 
 
@@ -89,7 +91,7 @@ def _walk_files(path: str) -> Iterator[str]:
             yield path
         return
     for directory, subdirectories, names in os.walk(path):
-        subdirectories[:] = [name for name in subdirectories if name not in IGNORED]
+        subdirectories[:] = [name for name in subdirectories if name not in IGNORED_DIRECTORIES]
         yield from (os.path.join(directory, name) for name in names)
 
 
@@ -97,8 +99,8 @@ def _apply_actions(
     given: argparse.Namespace,
     context: Context,
     deploy: Deploy,
-    containers: Containers,
-    works: Mapping[str, Work],
+    containers: ContainerSync,
+    works: Mapping[str, WatchActions],
     say: Callable[[str], None],
 ) -> None:
     """Run the actions; a failure is printed and does not stop the watch."""
@@ -129,6 +131,8 @@ def _apply_actions(
             context.warn(str(error))
 
 
-async def _sync(context: Context, containers: Containers, works: Mapping[str, Work]) -> None:
+async def _sync(
+    context: Context, containers: ContainerSync, works: Mapping[str, WatchActions]
+) -> None:
     async with connected(context) as client:
         await containers.bring(client, works)

@@ -2,7 +2,7 @@
 
 All keys are ECDSA P-256: every TLS library supports it, and a public key fits in a join token. A
 CA's subject name is derived from its key's digest, so a client that has only the key (from a token)
-can build a trust anchor (`anchor`).
+can build a trust anchor (`trust_anchor`).
 
 Certificates are backdated by one day, for hosts whose clocks are behind.
 """
@@ -22,53 +22,53 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from dray.access.certificate_info import (
+    BACKDATED_S,
+    SERVER_RENEWAL_INTERVAL_S,
+    Validity,
+    authority_ids,
+    common_name,
+    signer_id,
+    valid_until_unix_s,
+    validity_of,
+)
 from dray.access.identity import (
     AUTHORITY_ORGANIZATION,
     SERVER_NAME,
     Identity,
     IdentityKind,
 )
-from dray.access.reading import (
-    BACKDATED_S,
-    SERVER_RENEWED_S,
-    Life,
-    authority_ids,
-    common_name,
-    life_of,
-    signer_id,
-    valid_until_unix_s,
-)
 from dray.addresses import is_ip
 from dray.errors import InvalidRequest
 
 __all__ = [
-    "AUTHORITY_S",
-    "CERTIFICATE_S",
-    "SERVER_RENEWED_S",
+    "CA_VALIDITY_S",
+    "CERTIFICATE_VALIDITY_S",
+    "SERVER_RENEWAL_INTERVAL_S",
     "Authority",
-    "Life",
     "PrivateKey",
     "PublicKey",
-    "SignedBy",
-    "anchor",
+    "Validity",
+    "VerifiedCertificate",
     "authority_ids",
     "authority_name",
     "certificate_request",
+    "compressed_point",
     "is_issued_for",
     "key_pem",
-    "life_of",
     "new_key",
-    "point_of",
-    "signed_by",
     "signer_id",
+    "trust_anchor",
     "valid_until_unix_s",
+    "validity_of",
+    "verify_issuer",
 ]
 
 PrivateKey = ec.EllipticCurvePrivateKey
 PublicKey = ec.EllipticCurvePublicKey
 
-CERTIFICATE_S: Final = 90 * 86_400.0
-AUTHORITY_S: Final = 10 * 365 * 86_400.0
+CERTIFICATE_VALIDITY_S: Final = 90 * 86_400.0
+CA_VALIDITY_S: Final = 10 * 365 * 86_400.0
 REQUEST_BYTES_MAX: Final = 4_096
 _DIGEST_DIGITS: Final = 16
 
@@ -87,7 +87,7 @@ def key_pem(key: PrivateKey) -> bytes:
     )
 
 
-def point_of(key: PublicKey) -> bytes:
+def compressed_point(key: PublicKey) -> bytes:
     """Return a public key as a compressed curve point, 33 bytes."""
     return key.public_bytes(serialization.Encoding.X962, serialization.PublicFormat.CompressedPoint)
 
@@ -100,7 +100,7 @@ def certificate_request(key: PrivateKey) -> bytes:
 
 def authority_name(key: PublicKey) -> x509.Name:
     """Return the subject name of the CA with this key."""
-    digest = hashlib.sha256(point_of(key)).hexdigest()[:_DIGEST_DIGITS]
+    digest = hashlib.sha256(compressed_point(key)).hexdigest()[:_DIGEST_DIGITS]
     return x509.Name(
         [
             x509.NameAttribute(NameOID.ORGANIZATION_NAME, AUTHORITY_ORGANIZATION),
@@ -109,14 +109,14 @@ def authority_name(key: PublicKey) -> x509.Name:
     )
 
 
-def anchor(key: PublicKey, now_unix_s: float) -> bytes:
+def trust_anchor(key: PublicKey, now_unix_s: float) -> bytes:
     """Return a trust anchor (PEM) for the CA with this key.
 
     The CA's real certificate is not needed: TLS uses an anchor's name and key, and does not verify
     its signature.
     """
     name = authority_name(key)
-    builder = _new_builder(name, name, key, now_unix_s, AUTHORITY_S)
+    builder = _new_builder(name, name, key, now_unix_s, CA_VALIDITY_S)
     return _pem(_add_ca_extensions(builder, key).sign(new_key(), hashes.SHA256()))
 
 
@@ -132,7 +132,7 @@ class Authority:
         """Create a CA that is valid for ten years; generate a key unless one is given."""
         key = key or new_key()
         name = authority_name(key.public_key())
-        builder = _new_builder(name, name, key.public_key(), now_unix_s, AUTHORITY_S)
+        builder = _new_builder(name, name, key.public_key(), now_unix_s, CA_VALIDITY_S)
         certificate = _add_ca_extensions(builder, key.public_key()).sign(key, hashes.SHA256())
         return cls(certificate, key)
 
@@ -162,9 +162,9 @@ class Authority:
 
         It never shrinks, so a wrong clock does no harm.
         """
-        life, key, name = life_of(self.pem), self.key.public_key(), self.certificate.subject
+        life, key, name = validity_of(self.pem), self.key.public_key(), self.certificate.subject
         made_unix_s = min(life.made_unix_s, now_unix_s)
-        ends_unix_s = max(life.ends_unix_s, now_unix_s + AUTHORITY_S)
+        ends_unix_s = max(life.ends_unix_s, now_unix_s + CA_VALIDITY_S)
         builder = _new_builder(name, name, key, made_unix_s, ends_unix_s - made_unix_s)
         return Authority(_add_ca_extensions(builder, key).sign(self.key, hashes.SHA256()), self.key)
 
@@ -174,7 +174,7 @@ class Authority:
         A server sends the result in its certificate chain.
         """
         subject, issuer = authority_name(newer), self.certificate.subject
-        builder = _new_builder(subject, issuer, newer, now_unix_s, AUTHORITY_S)
+        builder = _new_builder(subject, issuer, newer, now_unix_s, CA_VALIDITY_S)
         builder = builder.add_extension(_issuer_key(self.key.public_key()), critical=False)
         return _pem(_add_ca_extensions(builder, newer).sign(self.key, hashes.SHA256()))
 
@@ -184,7 +184,7 @@ class Authority:
         identity: Identity,
         now_unix_s: float,
         *,
-        valid_s: float = CERTIFICATE_S,
+        valid_s: float = CERTIFICATE_VALIDITY_S,
         hosts: Sequence[str] = (),
     ) -> bytes:
         """Issue a certificate (PEM) for a CSR.
@@ -210,7 +210,7 @@ class Authority:
         identity: Identity,
         now_unix_s: float,
         *,
-        valid_s: float = CERTIFICATE_S,
+        valid_s: float = CERTIFICATE_VALIDITY_S,
         hosts: Sequence[str] = (),
     ) -> bytes:
         """Issue a certificate (PEM) for a key that is known to belong to the identity."""
@@ -231,7 +231,12 @@ class Authority:
         return _pem(builder.sign(self.key, hashes.SHA256()))
 
     def certify_host(
-        self, key: PublicKey, host: str, now_unix_s: float, *, valid_s: float = CERTIFICATE_S
+        self,
+        key: PublicKey,
+        host: str,
+        now_unix_s: float,
+        *,
+        valid_s: float = CERTIFICATE_VALIDITY_S,
     ) -> bytes:
         """Issue a web server certificate (PEM), which carries no cluster identity."""
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host[:64])])
@@ -246,7 +251,7 @@ class Authority:
 
 
 @dataclass(frozen=True, slots=True)
-class SignedBy:
+class VerifiedCertificate:
     """The issuer and contents of a certificate whose signature has been verified.
 
     Attributes:
@@ -264,7 +269,7 @@ class SignedBy:
     ends_unix_s: float
 
 
-def signed_by(certificate: bytes, authorities: Sequence[bytes]) -> SignedBy | None:
+def verify_issuer(certificate: bytes, authorities: Sequence[bytes]) -> VerifiedCertificate | None:
     """Verify a certificate's signature against some CAs; return None if none of them signed it.
 
     Args:
@@ -283,7 +288,7 @@ def signed_by(certificate: bytes, authorities: Sequence[bytes]) -> SignedBy | No
         made_s = parsed.not_valid_before_utc.timestamp() + BACKDATED_S
         ends_s = parsed.not_valid_after_utc.timestamp()
         name = common_name(parsed.subject)
-        return SignedBy(position, _parse_identity(parsed), name, made_s, ends_s)
+        return VerifiedCertificate(position, _parse_identity(parsed), name, made_s, ends_s)
     return None
 
 
@@ -302,7 +307,7 @@ def is_issued_for(certificate: bytes, key: PrivateKey, authorities: bytes) -> bo
         return False
     ca_pems = [_pem(ca) for ca in trusted]
     is_ours = parsed.public_key() == key.public_key()
-    return is_ours and signed_by(certificate, ca_pems) is not None
+    return is_ours and verify_issuer(certificate, ca_pems) is not None
 
 
 def _parse_identity(certificate: x509.Certificate) -> Identity | None:

@@ -18,7 +18,14 @@ from typing import Final
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from dray.access.authority import Authority, PublicKey, anchor, key_pem, new_key, point_of
+from dray.access.authority import (
+    Authority,
+    PublicKey,
+    compressed_point,
+    key_pem,
+    new_key,
+    trust_anchor,
+)
 from dray.access.identity import SERVER_NAME, Identity, IdentityKind
 from dray.errors import InvalidRequest
 from dray.tls import Tls
@@ -79,7 +86,7 @@ class Token:
     @property
     def text(self) -> str:
         """The form that users copy."""
-        body = point_of(self.authority) + self.secret
+        body = compressed_point(self.authority) + self.secret
         encoded = base64.b32encode(body + _checksum(body)).decode().rstrip("=")
         return _PREFIX + encoded
 
@@ -97,12 +104,12 @@ class Token:
         certificate = token_ca.certify(
             key.public_key(), identity, begins_s, valid_s=2 * _CLOCK_SKEW_MAX_S
         )
-        return Tls(certificate, key_pem(key), anchor(self.authority, now_unix_s), SERVER_NAME)
+        return Tls(certificate, key_pem(key), trust_anchor(self.authority, now_unix_s), SERVER_NAME)
 
 
 def token_id_of(key: PublicKey) -> str:
     """Return the id of the token whose per-token CA has this key."""
-    return hashlib.sha256(point_of(key)).hexdigest()[:_ID_DIGITS]
+    return hashlib.sha256(compressed_point(key)).hexdigest()[:_ID_DIGITS]
 
 
 def _checksum(body: bytes) -> bytes:

@@ -24,7 +24,7 @@ from dray.errors import DeadlineExceeded, DrayError, ErrorCode, InternalError, U
 from dray.retry import Backoff, retry
 from dray.tls import Tls, client_channel
 
-__all__ = ["DEFAULT_LIMITS", "Channels", "ClientLimits", "dray_error"]
+__all__ = ["DEFAULT_LIMITS", "Channels", "ClientLimits", "to_dray_error"]
 
 Q = TypeVar("Q", bound=Message)
 A = TypeVar("A", bound=Message)
@@ -197,7 +197,7 @@ class Channels:
 
     def _handle_failure(self, failure: grpc.aio.AioRpcError, index: int) -> DrayError:
         """Convert a gRPC failure to a `DrayError`; fail over if it is retryable."""
-        error = dray_error(failure, self._hosts[index])
+        error = to_dray_error(failure, self._hosts[index])
         is_silent = error.code in (ErrorCode.UNAVAILABLE, ErrorCode.DEADLINE_EXCEEDED)
         if _error_detail(failure) is not None or not is_silent:
             self._has_answered = True
@@ -325,7 +325,7 @@ async def _send_and_collect(call: Any, requests: Sequence[Message]) -> list[Any]
         await asyncio.wait({enough})
 
 
-def dray_error(failure: grpc.aio.AioRpcError, host: HostPort) -> DrayError:
+def to_dray_error(failure: grpc.aio.AioRpcError, host: HostPort) -> DrayError:
     """Convert a gRPC failure to a `DrayError` that names the scheduler."""
     detail = _error_detail(failure)
     error = error_from_proto(failure.code().value[0], failure.details() or "", detail)

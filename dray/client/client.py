@@ -653,7 +653,7 @@ class Client(StreamCalls, LargeCalls):
         message = await self._message(request)
         while True:
             request.page.page_token = message.next_page_token
-            async with self._ahead(request if message.next_page_token else None) as following:
+            async with self._prefetch(request if message.next_page_token else None) as following:
                 reply: Any = from_proto(message, reply_class)
                 collected += getattr(reply, items)
                 if len(collected) > LIST_ITEMS_MAX:
@@ -668,7 +668,7 @@ class Client(StreamCalls, LargeCalls):
                 message = await following
 
     @contextlib.asynccontextmanager
-    async def _ahead(self, request: Any | None) -> AsyncIterator[asyncio.Task[Any] | None]:
+    async def _prefetch(self, request: Any | None) -> AsyncIterator[asyncio.Task[Any] | None]:
         """Run a call in the background during the block; yield None without a request."""
         if request is None:
             yield None

@@ -10,7 +10,7 @@ from dray import views
 from dray.api.v1 import cluster_pb2, spec_pb2
 from dray.client.base import ClientCore
 from dray.convert import MESSAGE_BYTES_MAX, SERVICE_SPEC_BYTES_MAX, from_proto, to_proto
-from dray.convert.wire import PART_BYTES, PROJECT_BYTES_MAX, too_large
+from dray.convert.wire import PART_BYTES, PROJECT_BYTES_MAX, service_too_large_error
 from dray.errors import ResourceExhausted
 
 if TYPE_CHECKING:
@@ -67,7 +67,9 @@ def _items(project: ProjectSpec) -> Iterator[tuple[str, Any]]:
             message_type = getattr(spec_pb2, type(entry).__name__)
             message = to_proto(entry, message_type)
             if name == "services" and message.ByteSize() > SERVICE_SPEC_BYTES_MAX:
-                raise too_large(entry.name, message.ByteSize(), _environment_bytes(entry))
+                raise service_too_large_error(
+                    entry.name, message.ByteSize(), _environment_bytes(entry)
+                )
             yield name, message
 
 

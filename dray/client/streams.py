@@ -17,7 +17,7 @@ import grpc
 from dray import views
 from dray.api.v1 import cluster_pb2, node_pb2, stream_pb2
 from dray.client.base import ClientCore
-from dray.client.channels import dray_error
+from dray.client.channels import to_dray_error
 from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
 from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.retry import Backoff
@@ -284,7 +284,7 @@ class StreamCalls(ClientCore):
                 await call.done_writing()
             return await call
         except grpc.aio.AioRpcError as failure:
-            raise dray_error(failure, self.channels.host) from failure
+            raise to_dray_error(failure, self.channels.host) from failure
         finally:
             call.cancel()
             early_response.cancel()
@@ -426,7 +426,7 @@ async def _write_message(call: Any, message: Any, core: ClientCore) -> None:
     try:
         await call.write(message)
     except grpc.aio.AioRpcError as failure:
-        raise dray_error(failure, core.channels.host) from failure
+        raise to_dray_error(failure, core.channels.host) from failure
     except (grpc.aio.UsageError, asyncio.InvalidStateError) as misuse:
         raise Unavailable("the call has ended", retryable=False) from misuse
 
@@ -436,4 +436,4 @@ async def _read_replies(call: Any, core: ClientCore) -> AsyncIterator[Any]:
         async for reply in call:
             yield reply
     except grpc.aio.AioRpcError as failure:
-        raise dray_error(failure, core.channels.host) from failure
+        raise to_dray_error(failure, core.channels.host) from failure

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.canonical.config import Reading, read_project
+from dray.compose.canonical.config import ReadResult, read_project
 from dray.compose.project import Projected, to_project
 from dray.compose.types import FileSystem, Loaded, LoadRequest, Position, Problem, Rejected
 
@@ -42,7 +42,7 @@ def load(request: LoadRequest, files: FileSystem) -> Loaded | Rejected:
     )
 
 
-def project_of(reading: Reading, request: LoadRequest) -> Projected:
+def project_of(reading: ReadResult, request: LoadRequest) -> Projected:
     """Convert the canonical config to a project, for both `load` and `dray config`."""
     canonical, redact = reading.canonical, reading.redactor.redact
     assert canonical is not None
@@ -61,7 +61,7 @@ def project_of(reading: Reading, request: LoadRequest) -> Projected:
     )
 
 
-def problems_of(reading: Reading, projected: Projected) -> tuple[Problem, ...]:
+def problems_of(reading: ReadResult, projected: Projected) -> tuple[Problem, ...]:
     """Return all problems of files that are rejected; empty if they are accepted.
 
     Faults are reported along with them, unless they are only consequences. Unsupported keys do not
@@ -70,7 +70,7 @@ def problems_of(reading: Reading, projected: Projected) -> tuple[Problem, ...]:
     problems = reading.problems
     if not problems and not projected.problems:
         return ()
-    problems.add_later((*projected.problems, *projected.faults))
+    problems.add_after_pruning((*projected.problems, *projected.faults))
     return reading.sorted_problems()
 
 

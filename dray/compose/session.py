@@ -11,7 +11,7 @@ from typing import Final
 from dray.compose.parse.dotenv import ENV_BYTES_MAX, BadEnvFile, EnvReport, parse_env, parse_raw_env
 from dray.compose.parse.interpolate import Lookup, interpolate_tree
 from dray.compose.parse.redaction import Redactor
-from dray.compose.parse.tree import Keys, Map, Mark, Problems, Refused, Unread
+from dray.compose.parse.tree import Keys, Map, Mark, Problems, Refused, UnreadableFile
 from dray.compose.parse.yaml_text import TOO_MANY, TOO_MANY_HINT, Budget, Document, read_documents
 from dray.compose.types import (
     COMPOSE_BYTES_MAX,
@@ -23,11 +23,11 @@ from dray.compose.types import (
 )
 from dray.errors import DrayError
 
-__all__ = ["FILES_MAX", "Session", "WithoutEnvFile"]
+__all__ = ["FILES_MAX", "MalformedEnvFallback", "Session"]
 
 # What "~" means without a HOME variable: Debian's home of users that have none. Never a directory
 # named "~" in the project.
-HOMELESS: Final = "/nonexistent"
+FALLBACK_HOME: Final = "/nonexistent"
 FILES_MAX: Final = 10_000  # files of one project; with an env file a service it is soon thousands
 # Bytes of all files, each as often as it is named: more than a cluster takes of one project.
 READ_BYTES_MAX: Final = 536_870_912
@@ -61,10 +61,10 @@ class Session:
         self.unset: dict[str, Mark | None] = {}
         self.used_files: dict[str, None] = {}
         self.contents: dict[Keys, bytes] = {}
-        self.home = dict(request.environment).get("HOME") or HOMELESS
+        self.home = dict(request.environment).get("HOME") or FALLBACK_HOME
         self.project_name = ""
         self.jobs: set[str] = set()
-        self.without_env_file: WithoutEnvFile | None = None
+        self.without_env_file: MalformedEnvFallback | None = None
         self.local_sources: set[str] = set()
         self._user_directories: set[str] = set()  # values of $HOME and $PWD, once they are used
         self.env_warnings: dict[Problem, None] = {}
@@ -161,7 +161,7 @@ class Session:
         if path not in self._documents:
             content = self.read(path, COMPOSE_BYTES_MAX, mark, where)
             if content is None:
-                raise Unread
+                raise UnreadableFile
             self._documents[path] = read_documents(path, content, self.problems, self.budget)
         return self._documents[path]
 
@@ -236,7 +236,7 @@ class Session:
 
     def with_default_env_file(
         self, environment: Mapping[str, str], path: str
-    ) -> dict[str, str] | WithoutEnvFile:
+    ) -> dict[str, str] | MalformedEnvFallback:
         """Return an environment plus the project's `.env`; existing variables win.
 
         Raises:
@@ -244,13 +244,13 @@ class Session:
         """
         content = self.read(path, ENV_BYTES_MAX, None, "env file")
         if content is None:
-            raise Unread
+            raise UnreadableFile
         added: dict[str, str] = {}
         try:
             report = parse_env(content, added, environment.get)
         except BadEnvFile as error:
             mark = path, error.line, 1
-            self.without_env_file = WithoutEnvFile(environment, mark, error.message, content)
+            self.without_env_file = MalformedEnvFallback(environment, mark, error.message, content)
             return self.without_env_file
         self._note_env_report(path, report)
         return added | dict(environment)
@@ -263,16 +263,16 @@ class Session:
         Raises:
             Unread: One cannot be read: variables that it sets would be missing.
         """
-        if isinstance(environment, WithoutEnvFile):
+        if isinstance(environment, MalformedEnvFallback):
             environment.is_needed = True  # Docker Swarm knows no `include`
         added: dict[str, str] = {}
         is_read = [self.env_file(path, added, environment.get, mark, where) for path in paths]
         if not all(is_read):
-            raise Unread
+            raise UnreadableFile
         return added | dict(environment)
 
 
-class WithoutEnvFile(UserDict[str, str]):
+class MalformedEnvFallback(UserDict[str, str]):
     """The environment used when `.env` is malformed; it records whether that file was needed.
 
     `docker stack deploy` reads no `.env`, so the one beside a stack file may be a shell script.

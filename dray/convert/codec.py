@@ -29,7 +29,7 @@ from dray import views
 from dray.addresses import HostPort
 from dray.api.v1 import cluster_pb2, node_pb2, spec_pb2, state_pb2, stream_pb2, types_pb2
 from dray.convert import fields
-from dray.convert.fields import Kind, Problem
+from dray.convert.fields import ConversionError, FieldConverter
 from dray.errors import InvalidRequest
 from dray.model.values import StringMap
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
@@ -128,7 +128,7 @@ def to_proto(value: object, message_type: type[MessageT]) -> MessageT:
     assert codec.descriptor is message_type.DESCRIPTOR, (type(value), message_type)
     try:
         return message_type(**codec.encode(value))
-    except Problem as problem:
+    except ConversionError as problem:
         raise _to_invalid_request(problem, "") from None
 
 
@@ -150,7 +150,7 @@ def from_proto(message: Message, cls: type[ModelT], *, name: str = "") -> ModelT
     assert codec.descriptor is message.DESCRIPTOR, (cls, message.DESCRIPTOR.full_name)
     try:
         value = codec.decode(message)
-    except Problem as problem:
+    except ConversionError as problem:
         raise _to_invalid_request(problem, name) from None
     assert isinstance(value, cls), type(value)
     return value
@@ -194,7 +194,7 @@ class Oneof(Generic[ModelT, MessageT]):
         name = self._names[type(value)]
         try:
             return self._message_type(**others, **{name: _codec(type(value)).encode(value)})
-        except Problem as problem:
+        except ConversionError as problem:
             raise _to_invalid_request(problem, name) from None
 
     def from_proto(self, message: MessageT) -> ModelT | None:
@@ -218,7 +218,7 @@ def refuse_unknown_fields(message: Message, *, name: str = "") -> None:
     """
     try:
         _refuse_unknown(message, _DEPTH_MAX)
-    except Problem as problem:
+    except ConversionError as problem:
         raise _to_invalid_request(
             problem, name, hint="the client is newer than the scheduler; upgrade the schedulers"
         ) from None
@@ -239,7 +239,7 @@ class _FieldCodec:
     """How one field is converted: its name, its converter, and whether zero is sent."""
 
     name: str
-    kind: Kind
+    kind: FieldConverter
     has_presence: bool
 
 
@@ -274,7 +274,7 @@ class _Codec:
                 continue
             try:
                 arguments[name] = row.kind.encode(item)
-            except Problem as problem:
+            except ConversionError as problem:
                 problem.path.append(name)
                 raise
         return arguments
@@ -287,12 +287,12 @@ class _Codec:
             name, decode = readers[descriptor]
             try:
                 arguments[name] = item if decode is None else decode(item)
-            except Problem as problem:
+            except ConversionError as problem:
                 problem.path.append(name)
                 raise
         for name in self.required:
             if name not in arguments:
-                raise Problem("is missing", name)
+                raise ConversionError("is missing", name)
         return self.cls(**arguments)
 
 
@@ -360,7 +360,7 @@ def _field_codec(
     return _FieldCodec(sys.intern(proto.name), kind, proto.has_presence)
 
 
-def _kind(cls: type[Any], hint: Any, is_optional: bool, proto: FieldDescriptor) -> Kind:
+def _kind(cls: type[Any], hint: Any, is_optional: bool, proto: FieldDescriptor) -> FieldConverter:
     if hint == StringMap:
         return fields.PAIRS if (cls.__name__, proto.name) in _PAIRS else fields.STRING_MAP
     if get_origin(hint) is tuple:
@@ -378,7 +378,7 @@ def _has_empty_form(hint: Any) -> bool:
     return hint in _IDS or (isinstance(hint, type) and issubclass(hint, enum.Enum))
 
 
-def _item_kind(hint: Any, proto: FieldDescriptor) -> Kind:
+def _item_kind(hint: Any, proto: FieldDescriptor) -> FieldConverter:
     if hint in _IDS:
         return fields.ID
     hint = getattr(hint, "__supertype__", hint)  # a NewType is its base on the wire
@@ -391,7 +391,7 @@ def _item_kind(hint: Any, proto: FieldDescriptor) -> Kind:
         return fields.enum_kind(hint)
     nested = _codec(hint)
     assert nested.descriptor is proto.message_type, (hint, proto.full_name)
-    return Kind(nested.encode, nested.decode, FieldDescriptor.TYPE_MESSAGE)
+    return FieldConverter(nested.encode, nested.decode, FieldDescriptor.TYPE_MESSAGE)
 
 
 def _check_enum(members: type[enum.Enum], proto: FieldDescriptor) -> None:
@@ -432,16 +432,18 @@ def _refuse_unknown(message: Message, depth_left: int) -> None:
     unknown = UnknownFieldSet(message)
     if len(unknown):
         what, number = message.DESCRIPTOR.name, unknown[0].field_number
-        raise Problem(f"{what} has a field {number} that this version of dray does not know")
+        raise ConversionError(
+            f"{what} has a field {number} that this version of dray does not know"
+        )
     if depth_left == 0:
-        raise Problem("messages are nested too deep")
+        raise ConversionError("messages are nested too deep")
     for descriptor, value in message.ListFields():
         if descriptor.type != FieldDescriptor.TYPE_MESSAGE:
             continue
         for index, item in _items(descriptor, value):
             try:
                 _refuse_unknown(item, depth_left - 1)
-            except Problem as problem:
+            except ConversionError as problem:
                 problem.path += [*index, descriptor.name]
                 raise
 
@@ -453,7 +455,7 @@ def _items(descriptor: FieldDescriptor, value: Any) -> Iterator[tuple[tuple[str,
         yield (), value
 
 
-def _to_invalid_request(problem: Problem, name: str, *, hint: str = "") -> InvalidRequest:
+def _to_invalid_request(problem: ConversionError, name: str, *, hint: str = "") -> InvalidRequest:
     path = name
     for part in reversed(problem.path):
         path += part if part.startswith("[") or not path else f".{part}"

@@ -1,8 +1,8 @@
 """Converts single field values between model and protobuf.
 
-A `Kind` is a pair of functions: `encode` turns a model value into a message constructor argument,
-`decode` turns a message value into a model value. Both raise `Problem` for a value that cannot be
-converted; callers add the field path.
+A `FieldConverter` is a pair of functions: `encode` turns a model value into a message constructor
+argument, `decode` turns a message value into a model value. Both raise `ConversionError` for a
+value that cannot be converted; callers add the field path.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ __all__ = [
     "STRING",
     "STRING_LIST",
     "STRING_MAP",
-    "Kind",
-    "Problem",
+    "ConversionError",
+    "FieldConverter",
     "enum_kind",
     "int_kind",
     "list_kind",
 ]
 
 LIST_ITEMS_MAX: Final = 10_000  # items of one list: above every documented limit of the contract
-IDS_KEPT: Final = 1_024  # cached id conversions: task and node ids repeat within a message
+ID_CACHE_SIZE: Final = 1_024  # cached id conversions: task and node ids repeat within a message
 
 _INT_BITS: Final = {FieldDescriptor.TYPE_INT32: 32, FieldDescriptor.TYPE_INT64: 64}
 
 
-class Problem(Exception):
+class ConversionError(Exception):
     """A value cannot be converted.
 
     Attributes:
@@ -59,7 +59,7 @@ class Problem(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class FieldConverter:
     """The converter of one field type.
 
     Attributes:
@@ -73,7 +73,7 @@ class Kind:
     proto_type: int
 
 
-def int_kind(proto_type: int) -> Kind:
+def int_kind(proto_type: int) -> FieldConverter:
     """Return the kind of integers that fit into the given protobuf type."""
     assert proto_type in _INT_BITS, proto_type
     bits = _INT_BITS[proto_type]
@@ -81,13 +81,13 @@ def int_kind(proto_type: int) -> Kind:
 
     def encode(value: int) -> int:
         if not low <= value <= high:
-            raise Problem(f"{value} does not fit into {bits} bits")
+            raise ConversionError(f"{value} does not fit into {bits} bits")
         return value
 
-    return Kind(encode, int, proto_type)
+    return FieldConverter(encode, int, proto_type)
 
 
-def enum_kind(members: type[enum.Enum]) -> Kind:
+def enum_kind(members: type[enum.Enum]) -> FieldConverter:
     """Return the kind of an enumeration; the model's values are the numbers on the wire."""
     by_number = {member.value: member for member in members}
 
@@ -96,13 +96,13 @@ def enum_kind(members: type[enum.Enum]) -> Kind:
 
     def decode(number: int) -> enum.Enum:
         if number not in by_number:
-            raise Problem(f"{number} is not known to this version of dray")
+            raise ConversionError(f"{number} is not known to this version of dray")
         return by_number[number]
 
-    return Kind(encode, decode, FieldDescriptor.TYPE_ENUM)
+    return FieldConverter(encode, decode, FieldDescriptor.TYPE_ENUM)
 
 
-def list_kind(item: Kind) -> Kind:
+def list_kind(item: FieldConverter) -> FieldConverter:
     """Return the kind of a tuple of items of one kind."""
 
     def convert_each(convert: Callable[[Any], Any], values: Any) -> list[Any]:
@@ -111,7 +111,7 @@ def list_kind(item: Kind) -> Kind:
         try:
             for value in values:
                 done.append(convert(value))  # noqa: PERF401 - its length is the index of a problem
-        except Problem as problem:
+        except ConversionError as problem:
             problem.path.append(f"[{len(done)}]")
             raise
         return done
@@ -122,7 +122,7 @@ def list_kind(item: Kind) -> Kind:
     def decode(values: Any) -> tuple[Any, ...]:
         return tuple(convert_each(item.decode, values))
 
-    return Kind(encode, decode, item.proto_type)
+    return FieldConverter(encode, decode, item.proto_type)
 
 
 def _encode_text(text: str) -> str:
@@ -130,28 +130,28 @@ def _encode_text(text: str) -> str:
         try:
             text.encode()
         except UnicodeEncodeError:
-            raise Problem("contains half of a surrogate pair, which is not text") from None
+            raise ConversionError("contains half of a surrogate pair, which is not text") from None
     return text
 
 
 def _encode_float(number: float) -> float:
     if not math.isfinite(number):
-        raise Problem(f"{number} is not a finite number")
+        raise ConversionError(f"{number} is not a finite number")
     return float(number)
 
 
-@functools.lru_cache(maxsize=IDS_KEPT)
+@functools.lru_cache(maxsize=ID_CACHE_SIZE)
 def _encode_id(text: str) -> bytes:
     try:
         return id_bytes(text)
     except InvalidRequest as error:
-        raise Problem(error.message) from None
+        raise ConversionError(error.message) from None
 
 
-@functools.lru_cache(maxsize=IDS_KEPT)
+@functools.lru_cache(maxsize=ID_CACHE_SIZE)
 def _decode_id(raw: bytes) -> str:
     if len(raw) != ID_BYTES:
-        raise Problem(f"an id has {ID_BYTES} bytes, this one has {len(raw)}")
+        raise ConversionError(f"an id has {ID_BYTES} bytes, this one has {len(raw)}")
     return id_text(raw)
 
 
@@ -169,7 +169,7 @@ def _decode_map(pairs: Any) -> tuple[tuple[str, str], ...]:
     values = sorted(_decode_pairs(pairs))
     for (key, _), (following, _) in pairwise(values):
         if key == following:
-            raise Problem(f"the key {key[:100]!r} occurs twice")
+            raise ConversionError(f"the key {key[:100]!r} occurs twice")
     return tuple(values)
 
 
@@ -184,16 +184,18 @@ def _decode_string_list(message: Any) -> tuple[str, ...]:
 
 def _check_length(values: Any) -> None:
     if len(values) > LIST_ITEMS_MAX:
-        raise Problem(f"has {len(values)} items; the limit is {LIST_ITEMS_MAX}")
+        raise ConversionError(f"has {len(values)} items; the limit is {LIST_ITEMS_MAX}")
 
 
-STRING: Final = Kind(_encode_text, str, FieldDescriptor.TYPE_STRING)
-BOOL: Final = Kind(bool, bool, FieldDescriptor.TYPE_BOOL)
-BYTES: Final = Kind(bytes, bytes, FieldDescriptor.TYPE_BYTES)
-FLOAT: Final = Kind(_encode_float, _encode_float, FieldDescriptor.TYPE_DOUBLE)
-ID: Final = Kind(_encode_id, _decode_id, FieldDescriptor.TYPE_BYTES)
+STRING: Final = FieldConverter(_encode_text, str, FieldDescriptor.TYPE_STRING)
+BOOL: Final = FieldConverter(bool, bool, FieldDescriptor.TYPE_BOOL)
+BYTES: Final = FieldConverter(bytes, bytes, FieldDescriptor.TYPE_BYTES)
+FLOAT: Final = FieldConverter(_encode_float, _encode_float, FieldDescriptor.TYPE_DOUBLE)
+ID: Final = FieldConverter(_encode_id, _decode_id, FieldDescriptor.TYPE_BYTES)
 # Ordered pairs whose keys may repeat; and maps, sorted by key.
-PAIRS: Final = Kind(_encode_pairs, _decode_pairs, FieldDescriptor.TYPE_MESSAGE)
-STRING_MAP: Final = Kind(_encode_pairs, _decode_map, FieldDescriptor.TYPE_MESSAGE)
+PAIRS: Final = FieldConverter(_encode_pairs, _decode_pairs, FieldDescriptor.TYPE_MESSAGE)
+STRING_MAP: Final = FieldConverter(_encode_pairs, _decode_map, FieldDescriptor.TYPE_MESSAGE)
 # A list that may be absent, which is not the same as an empty one.
-STRING_LIST: Final = Kind(_encode_string_list, _decode_string_list, FieldDescriptor.TYPE_MESSAGE)
+STRING_LIST: Final = FieldConverter(
+    _encode_string_list, _decode_string_list, FieldDescriptor.TYPE_MESSAGE
+)

@@ -18,7 +18,7 @@ __all__ = [
     "PROJECT_BYTES_MAX",
     "SERVICE_SPEC_BYTES_MAX",
     "WIRE_MINOR",
-    "too_large",
+    "service_too_large_error",
 ]
 
 WIRE_MINOR: Final = 8  # raised with every addition that a peer must detect before using it
@@ -31,7 +31,9 @@ PART_BYTES: Final = 1_048_576  # of a chunked transfer; a chunk ends with the it
 PROJECT_BYTES_MAX: Final = 536_870_912  # a project: a quarter of what etcd holds by default
 
 
-def too_large(service: str, size_bytes: int, environment_bytes: int) -> InvalidRequest:
+def service_too_large_error(
+    service: str, size_bytes: int, environment_bytes: int
+) -> InvalidRequest:
     """Return the error for a service larger than `SERVICE_SPEC_BYTES_MAX`.
 
     Args:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from dray.errors import DrayError
-from dray.machine.core.firewall_rules import TOOLS
+from dray.machine.core.firewall_rules import FIREWALL_TOOLS
 from dray.machine.tools import run_tool
 
 __all__ = ["active_tools", "listed_ports"]
@@ -17,8 +17,8 @@ _STATUS_COMMANDS: Final = {
 
 
 def active_tools() -> tuple[str, ...]:
-    """Return those of `TOOLS` that are active on this host; blocks."""
-    return tuple(tool for tool in TOOLS if _is_active(tool))
+    """Return those of `FIREWALL_TOOLS` that are active on this host; blocks."""
+    return tuple(tool for tool in FIREWALL_TOOLS if _is_active(tool))
 
 
 def _is_active(tool: str) -> bool:

@@ -7,9 +7,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-__all__ = ["SYSCTL_FOLDERS", "has_engine_settings", "is_forwarding_kept", "restart_problems"]
+__all__ = [
+    "SYSCTL_DIRECTORIES",
+    "has_engine_settings",
+    "is_forwarding_persistent",
+    "restart_problems",
+]
 
-SYSCTL_FOLDERS: Final = (
+SYSCTL_DIRECTORIES: Final = (
     "/etc/sysctl.d", "/run/sysctl.d", "/usr/local/lib/sysctl.d", "/usr/lib/sysctl.d",
 )  # fmt: skip
 _FORWARDING: Final = re.compile(r"^\s*-?net[./]ipv4[./]ip_forward\s*=\s*1\s*$", re.MULTILINE)
@@ -56,8 +61,8 @@ def has_engine_settings() -> bool:
     return _ENGINE_SETTINGS.exists()
 
 
-def is_forwarding_kept(
-    folders: Iterable[str] = SYSCTL_FOLDERS, file: Path = Path("/etc/sysctl.conf")
+def is_forwarding_persistent(
+    folders: Iterable[str] = SYSCTL_DIRECTORIES, file: Path = Path("/etc/sysctl.conf")
 ) -> bool:
     """Return whether a sysctl file enables IP forwarding at boot."""
     files = [file]

@@ -12,7 +12,7 @@ __all__ = ["TOOL_PATH", "TOOL_TIMEOUT_S", "CommandFailed", "run_tool"]
 
 TOOL_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 TOOL_TIMEOUT_S: Final = 30.0  # the largest table takes a second
-SAID_CHARACTERS_MAX: Final = 500
+OUTPUT_CHARACTERS_MAX: Final = 500
 
 
 class CommandFailed(DrayError):
@@ -56,6 +56,6 @@ def run_tool(*argv: str, text: str = "") -> str:
     except subprocess.TimeoutExpired as error:
         raise DeadlineExceeded(f"{argv[0]} did not end within {TOOL_TIMEOUT_S:g} s") from error
     if done.returncode:
-        output = " ".join((done.stderr or done.stdout).split())[:SAID_CHARACTERS_MAX]
+        output = " ".join((done.stderr or done.stdout).split())[:OUTPUT_CHARACTERS_MAX]
         raise CommandFailed(f"{' '.join(argv)}: {output or f'exit status {done.returncode}'}")
     return done.stdout

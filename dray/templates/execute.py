@@ -5,12 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final, TypeAlias
 
-from dray.templates.functions import FUNCTIONS, LENGTH_MAX, Function, Group, Value, is_true, shown
+from dray.templates.functions import (
+    FUNCTIONS,
+    LENGTH_MAX,
+    Function,
+    Group,
+    Value,
+    format_value,
+    is_true,
+)
 from dray.templates.syntax import (
     Block,
     Call,
     Dot,
-    Fault,
     Jump,
     Literal,
     Nested,
@@ -18,6 +25,7 @@ from dray.templates.syntax import (
     Operand,
     Pipeline,
     Template,
+    TemplateError,
     Variable,
 )
 
@@ -68,14 +76,14 @@ class _Renderer:
     def _write(self, text: str) -> None:
         self._length += len(text)
         if self._length > LENGTH_MAX:
-            raise Fault(f"the result has more than {LENGTH_MAX} characters")
+            raise TemplateError(f"the result has more than {LENGTH_MAX} characters")
         self._spend(len(text))
         self._written.append(text)
 
     def _spend(self, work: int) -> None:
         self._work_left -= work
         if self._work_left < 0:
-            raise Fault("takes too long")
+            raise TemplateError("takes too long")
 
     def _nodes(self, nodes: Iterable[Node], dot: Value) -> None:
         for node in nodes:
@@ -88,15 +96,15 @@ class _Renderer:
                     pipeline = node.pipeline if isinstance(node, Block) else node
                     try:
                         self._node(node, dot)
-                    except Fault as fault:
+                    except TemplateError as fault:
                         at = pipeline.at if fault.at < 0 else fault.at
-                        raise Fault(fault.message, fault.hint, at) from None
+                        raise TemplateError(fault.message, fault.hint, at) from None
 
     def _node(self, node: Pipeline | Block, dot: Value) -> None:
         if isinstance(node, Pipeline):
             value = self._pipeline(node, dot)
             if not node.variables:
-                self._write(shown(value))
+                self._write(format_value(value))
             return
         begun = len(self._variables)
         value = self._pipeline(node.pipeline, dot, is_each=node.word == "range")
@@ -149,7 +157,7 @@ class _Renderer:
             if self._variables[index][0] == name:
                 self._variables[index] = (name, value)
                 return
-        raise Fault(f"there is no variable {name} here")
+        raise TemplateError(f"there is no variable {name} here")
 
     def _operand(self, operand: Operand, dot: Value) -> Value:
         self._spend(_OPERAND_WORK)
@@ -161,7 +169,7 @@ class _Renderer:
             case Variable(name=name, path=path):
                 matches = [value for known, value in self._variables if known == name]
                 if not matches:
-                    raise Fault(f"there is no variable {name} here")
+                    raise TemplateError(f"there is no variable {name} here")
                 return _field(matches[-1], path, name)
             case Nested(pipeline=pipeline, path=path):
                 return _field(self._pipeline(pipeline, dot), path, "(…)")
@@ -175,12 +183,14 @@ class _Renderer:
         self._spend(sum(len(value) for value in values if isinstance(value, str)))
         try:
             value = self._functions[call.name](*values)
-        except Fault as fault:
-            raise Fault(f"{call.name}: {fault.message}", fault.hint) from None
+        except TemplateError as fault:
+            raise TemplateError(f"{call.name}: {fault.message}", fault.hint) from None
         if isinstance(value, str):
             self._spend(len(value))
             if len(value) > LENGTH_MAX:
-                raise Fault(f"{call.name}: the result has more than {LENGTH_MAX} characters")
+                raise TemplateError(
+                    f"{call.name}: the result has more than {LENGTH_MAX} characters"
+                )
         return value
 
     def _eval_and_or(self, call: Call, dot: Value, last: tuple[Value, ...]) -> Value:
@@ -190,7 +200,7 @@ class _Renderer:
             if is_true(value) is (call.name == "or"):
                 return value
         if not call.values and not last:
-            raise Fault(f"{call.name}: a value is missing")
+            raise TemplateError(f"{call.name}: a value is missing")
         return last[0] if last else value
 
 
@@ -201,10 +211,10 @@ def _field(value: Value, path: tuple[str, ...], shown_path: str) -> Value:
             value = value.field(name, shown_path)
         elif isinstance(value, Mapping):
             if name not in value:
-                raise Fault(f"{shown_path} has no entry {name}")
+                raise TemplateError(f"{shown_path} has no entry {name}")
             value = value[name]
         else:
-            raise Fault(f"{shown_path or '.'} has no fields")
+            raise TemplateError(f"{shown_path or '.'} has no fields")
         shown_path = f"{shown_path}.{name}"
     return value
 
@@ -215,6 +225,6 @@ def _entries(value: Value) -> list[tuple[Value, Value]]:
         return sorted(value.items())
     if isinstance(value, int) and not isinstance(value, bool):
         if value > WORK_MAX // _OPERAND_WORK:
-            raise Fault("takes too long")
+            raise TemplateError("takes too long")
         return [(number, number) for number in range(value)]
-    raise Fault("range needs entries, such as .Service.Labels")
+    raise TemplateError("range needs entries, such as .Service.Labels")

@@ -11,9 +11,9 @@ from collections.abc import Callable, Mapping
 from typing import Final, TypeAlias
 from urllib.parse import quote_plus
 
-from dray.templates.syntax import Fault
+from dray.templates.syntax import TemplateError
 
-__all__ = ["FUNCTIONS", "LENGTH_MAX", "Function", "Group", "Value", "is_true", "shown"]
+__all__ = ["FUNCTIONS", "LENGTH_MAX", "Function", "Group", "Value", "format_value", "is_true"]
 
 LENGTH_MAX: Final = 1_048_576  # characters of a result, and of each value on the way to it
 WIDTH_MAX: Final = 100  # characters that printf pads to
@@ -54,7 +54,7 @@ class Group:
         close = difflib.get_close_matches(name.lower()[:64], by_form, n=1)
         known = ", ".join(f"{path}.{key}" for key in self._fields)
         hint = f"did you mean {path}.{by_form[close[0]]}?" if close else f"there are {known}"
-        raise Fault(f"there is no {path}.{name}", hint)
+        raise TemplateError(f"there is no {path}.{name}", hint)
 
 
 Value: TypeAlias = "str | int | Group | Mapping[str, str] | None"
@@ -68,7 +68,7 @@ def is_true(value: Value) -> bool:
     return isinstance(value, Group) or bool(value)
 
 
-def shown(value: Value) -> str:
+def format_value(value: Value) -> str:
     """Format a value for template output.
 
     Raises:
@@ -81,7 +81,7 @@ def shown(value: Value) -> str:
     if value is None:
         return "<no value>"
     if isinstance(value, Group):
-        raise Fault("these are several fields", "name one of them")
+        raise TemplateError("these are several fields", "name one of them")
     if isinstance(value, Mapping):
         return f"map[{' '.join(f'{key}:{text}' for key, text in sorted(value.items()))}]"
     return str(value)
@@ -104,17 +104,21 @@ def _type_name(value: Value) -> str:
 def _equal(*values: Value) -> bool:
     """Return whether the first value is one of the others."""
     if len(values) < 2:
-        raise Fault("needs two values")
+        raise TemplateError("needs two values")
     first = values[0]
     for other in values[1:]:
         if isinstance(first, Group | Mapping) or isinstance(other, Group | Mapping):
-            raise Fault("several fields cannot be compared")
+            raise TemplateError("several fields cannot be compared")
         if None not in (first, other) and _type_name(first) != _type_name(other):
             text = next(operand for operand in (first, other) if not isinstance(operand, str))
             hint = (
-                f'write "{shown(text)}"' if "text" in (_type_name(first), _type_name(other)) else ""
+                f'write "{format_value(text)}"'
+                if "text" in (_type_name(first), _type_name(other))
+                else ""
             )
-            raise Fault(f"{_type_name(first)} cannot be compared with {_type_name(other)}", hint)
+            raise TemplateError(
+                f"{_type_name(first)} cannot be compared with {_type_name(other)}", hint
+            )
         if first == other:
             return True
     return False
@@ -122,26 +126,26 @@ def _equal(*values: Value) -> bool:
 
 def _not_equal(*values: Value) -> bool:
     if len(values) != 2:
-        raise Fault("needs two values")
+        raise TemplateError("needs two values")
     return not _equal(*values)
 
 
 def _less(*values: Value) -> bool:
     if len(values) != 2:
-        raise Fault("needs two values")
+        raise TemplateError("needs two values")
     if _equal(*values):
         return False
     first, second = values
     if isinstance(first, str) and isinstance(second, str):
         return first < second
     if not isinstance(first, int) or not isinstance(second, int) or isinstance(first, bool):
-        raise Fault(f"{_type_name(first)} has no order")
+        raise TemplateError(f"{_type_name(first)} has no order")
     return first < second
 
 
 def _not(*values: Value) -> bool:
     if len(values) != 1:
-        raise Fault("needs one value")
+        raise TemplateError("needs one value")
     return not is_true(values[0])
 
 
@@ -150,7 +154,7 @@ def _not(*values: Value) -> bool:
 
 def _index(*values: Value) -> Value:
     if not values:
-        raise Fault("a value is missing")
+        raise TemplateError("a value is missing")
     value, *keys = values
     for key in keys:
         if isinstance(value, Mapping) and isinstance(key, str):
@@ -158,7 +162,7 @@ def _index(*values: Value) -> Value:
         elif isinstance(value, str) and isinstance(key, int) and _is_number(key):
             value = _bytes(value, key, key + 1)[0]
         else:
-            raise Fault(f"{_type_name(value)} has no entries by {_type_name(key)}")
+            raise TemplateError(f"{_type_name(value)} has no entries by {_type_name(key)}")
     return value
 
 
@@ -166,7 +170,7 @@ def _slice(*values: Value) -> str:
     text, *ends = values or (None,)
     numbers = [end for end in ends if isinstance(end, int) and _is_number(end)]
     if not isinstance(text, str) or len(numbers) < len(ends) or len(ends) > 2:
-        raise Fault("needs a text and two numbers")
+        raise TemplateError("needs a text and two numbers")
     size_bytes = _len(text)
     begin, end = (*numbers, *(0, size_bytes)[len(numbers) :])
     return _bytes(text, begin, end).decode(errors="surrogateescape")
@@ -175,13 +179,13 @@ def _slice(*values: Value) -> str:
 def _bytes(text: str, begin: int, end: int) -> bytes:
     data = text.encode(errors="surrogateescape")
     if not 0 <= begin <= end <= len(data):
-        raise Fault(f"{begin} to {end} is outside of a text of {len(data)} bytes")
+        raise TemplateError(f"{begin} to {end} is outside of a text of {len(data)} bytes")
     return data[begin:end]
 
 
 def _len(*values: Value) -> int:
     if len(values) != 1 or not isinstance(values[0], str | Mapping):
-        raise Fault("needs one text")
+        raise TemplateError("needs one text")
     value = values[0]
     return len(value.encode(errors="surrogateescape")) if isinstance(value, str) else len(value)
 
@@ -195,18 +199,18 @@ def _print(*values: Value) -> str:
     for index, value in enumerate(values):
         is_text = isinstance(value, str)
         text += " " if index and not is_text and before != "text" else ""
-        text += shown(value)
+        text += format_value(value)
         before = "text" if is_text else "other"
     return text
 
 
 def _println(*values: Value) -> str:
-    return " ".join(map(shown, values)) + "\n"
+    return " ".join(map(format_value, values)) + "\n"
 
 
 def _printf(*values: Value) -> str:
     if not values or not isinstance(values[0], str):
-        raise Fault("must begin with a text")
+        raise TemplateError("must begin with a text")
     left = list(values[1:])
 
     def written(found: re.Match[str]) -> str:
@@ -214,18 +218,18 @@ def _printf(*values: Value) -> str:
         if verb == "%":
             return "%"
         if not left:
-            raise Fault(f"a value for {found[0]} is missing")
+            raise TemplateError(f"a value for {found[0]} is missing")
         text = _format_verb(left.pop(0), verb, flags, precision, found[0])
         size = int(width[:9] or 0)
         if size > WIDTH_MAX:
-            raise Fault(f"{found[0]} is wider than {WIDTH_MAX}")
+            raise TemplateError(f"{found[0]} is wider than {WIDTH_MAX}")
         if "-" in flags:
             return text.ljust(size)
         return text.zfill(size) if "0" in flags else text.rjust(size)
 
     text = _VERB.sub(written, values[0])
     if left:
-        raise Fault(f"{len(left)} more values than the text has places for")
+        raise TemplateError(f"{len(left)} more values than the text has places for")
     return text
 
 
@@ -235,9 +239,9 @@ def _format_verb(value: Value, verb: str, flags: str, precision: str | None, who
         sign = "+" if "+" in flags else " " if " " in flags else ""
         return format(value, f"{sign}{'#' if '#' in flags else ''}{_NUMBERS[verb]}")
     if verb == "v":
-        return shown(value)[:length] if isinstance(value, str) else shown(value)
+        return format_value(value)[:length] if isinstance(value, str) else format_value(value)
     if verb == "t" and isinstance(value, bool):
-        return shown(value)
+        return format_value(value)
     if isinstance(value, str):
         match verb:
             case "s":
@@ -248,8 +252,8 @@ def _format_verb(value: Value, verb: str, flags: str, precision: str | None, who
                 digits = value.encode(errors="surrogateescape")[:length].hex()
                 return digits if verb == "x" else digits.upper()
     if verb not in "vtsqxXdob" or not verb:
-        raise Fault(f"{whole} is not supported", "write %s, %d or %v")
-    raise Fault(
+        raise TemplateError(f"{whole} is not supported", "write %s, %d or %v")
+    raise TemplateError(
         f"{whole} does not fit {_type_name(value)}", "write %s" if verb == "d" else "write %v"
     )
 
@@ -266,9 +270,9 @@ def _join(*values: Value) -> str:
     """Join strings with the first one; Swarm adds it to the language."""
     texts = [value for value in values if isinstance(value, str)]
     if not texts or len(texts) < len(values):
-        raise Fault("needs texts, the one between them first")
+        raise TemplateError("needs texts, the one between them first")
     if len(texts[0]) * len(texts) > LENGTH_MAX:
-        raise Fault(f"the result has more than {LENGTH_MAX} characters")
+        raise TemplateError(f"the result has more than {LENGTH_MAX} characters")
     return texts[0].join(texts[1:])
 
 
@@ -292,4 +296,4 @@ FUNCTIONS: Final[Mapping[str, Function]] = {
     "urlquery": lambda *values: quote_plus(_print(*values), errors="surrogateescape"),
     "join": _join,
 }
-"""By name. Each takes any number of values and raises a `Fault` for those that do not fit."""
+"""By name. Each takes any number of values, and raises `TemplateError` for unsuitable ones."""

@@ -26,19 +26,19 @@ from dray.model import ContainerSpec, EnvVar, Mount, StringMap, VolumeSpec, stri
 from dray.names import ID_BYTES, id_text
 from dray.templates.execute import run
 from dray.templates.functions import FUNCTIONS, Group, Value
-from dray.templates.syntax import Fault, Template, parse
+from dray.templates.syntax import Template, TemplateError, parse
 
 __all__ = [
     "CONTENT_FUNCTIONS",
     "HOSTNAME_BYTES_MAX",
     "NO_STACK",
-    "OF_OTHER_SLOTS",
-    "Mistake",
-    "Mistakes",
+    "REPLICA_VOLUME_SUFFIX",
     "Path",
     "Placeholders",
-    "Reach",
-    "could_be",
+    "TemplateProblem",
+    "TemplateProblems",
+    "ValueScope",
+    "could_expand_to",
     "fill",
     "fill_container",
     "fill_content",
@@ -46,15 +46,15 @@ __all__ = [
     "functions_of",
     "has_placeholders",
     "is_template",
-    "reach",
     "service_id",
     "service_name",
+    "value_scope",
 ]
 
 NO_STACK: Final = "no-stack"
 """The project of services from `docker service create` and the like, which have no stack."""
 
-OF_OTHER_SLOTS: Final = '{{if ne .Task.Slot "1"}}-{{.Task.Slot}}{{end}}'
+REPLICA_VOLUME_SUFFIX: Final = '{{if ne .Task.Slot "1"}}-{{.Task.Slot}}{{end}}'
 """Suffix of a per-replica volume's name; empty for the first replica."""
 
 HOSTNAME_BYTES_MAX: Final = 64  # Linux' HOST_NAME_MAX
@@ -69,7 +69,7 @@ _EXCERPT_LENGTH_MAX: Final = 60  # characters of an action in a message
 Path: TypeAlias = "tuple[str | int, ...]"
 
 
-class Mistake(NamedTuple):
+class TemplateProblem(NamedTuple):
     """A template error and a hint."""
 
     message: str
@@ -80,7 +80,7 @@ class Mistake(NamedTuple):
         return f"{self.message} ({self.hint})" if self.hint else self.message
 
 
-Mistakes: TypeAlias = dict[Path, Mistake]
+TemplateProblems: TypeAlias = dict[Path, TemplateProblem]
 """Errors by Compose key path."""
 
 
@@ -149,7 +149,7 @@ def has_placeholders(text: str | None) -> bool:
 
 def fill(
     text: str, given: Group, functions: Mapping[str, Callable[..., Value]] | None = None
-) -> str | Mistake:
+) -> str | TemplateProblem:
     """Return a string with its placeholders filled in.
 
     Args:
@@ -163,8 +163,8 @@ def fill(
         template = _parse_template(text, tuple(functions or ()))
         _check_fields(template, given)
         return run(template, given, functions)
-    except Fault as fault:
-        return Mistake(f"{_error_prefix(text, fault.at)}{fault.message}", fault.hint)
+    except TemplateError as fault:
+        return TemplateProblem(f"{_error_prefix(text, fault.at)}{fault.message}", fault.hint)
 
 
 def _parse_template(text: str, functions: tuple[str, ...] = ()) -> Template:
@@ -190,8 +190,8 @@ def _check_fields(template: Template, given: Group) -> None:
                 break
             try:
                 value = value.field(name, shown)
-            except Fault as fault:
-                raise Fault(fault.message, fault.hint, at) from None
+            except TemplateError as fault:
+                raise TemplateError(fault.message, fault.hint, at) from None
             shown = f"{shown}.{name}"
 
 
@@ -207,7 +207,7 @@ def _error_prefix(text: str, at: int) -> str:
     return f"{line}{action}: "
 
 
-class Reach(enum.Enum):
+class ValueScope(enum.Enum):
     """Which tasks share the same expanded value of a template."""
 
     SERVICE = 1
@@ -218,28 +218,28 @@ class Reach(enum.Enum):
     """The tasks of one node, or no two tasks."""
 
 
-def reach(text: str) -> Reach:
+def value_scope(text: str) -> ValueScope:
     """Return which tasks share the same expanded value of a template."""
     if not has_placeholders(text):
-        return Reach.SERVICE
+        return ValueScope.SERVICE
     try:
         fields = _parse_template(text).fields
-    except Fault:
-        return Reach.TASK
+    except TemplateError:
+        return ValueScope.TASK
     varying = {path for path in fields if path[:1] != ("Service",)}
     if varying - {("Task", "Slot")}:
-        return Reach.TASK
-    return Reach.SLOT if varying else Reach.SERVICE
+        return ValueScope.TASK
+    return ValueScope.SLOT if varying else ValueScope.SERVICE
 
 
-def could_be(template: str, text: str) -> bool:
+def could_expand_to(template: str, text: str) -> bool:
     """Return whether a string could be an expansion of a template.
 
     Each `{{…}}` matches anything.
     """
     try:
         nodes = _parse_template(template).nodes
-    except Fault:
+    except TemplateError:
         return template == text
     fixed = [""]
     for node in nodes:
@@ -285,7 +285,7 @@ def _is_variable_template(text: str | None) -> bool:
 
 
 def fill_container(
-    container: ContainerSpec, values: Placeholders, mistakes: Mistakes
+    container: ContainerSpec, values: Placeholders, mistakes: TemplateProblems
 ) -> ContainerSpec:
     """Return a container with its placeholders expanded; invalid ones are left unchanged.
 
@@ -303,7 +303,7 @@ def fill_container(
         size_bytes = len(hostname.encode())
         if size_bytes > HOSTNAME_BYTES_MAX and hostname != container.hostname:
             message = f"{hostname!r} has {size_bytes} bytes; the limit is {HOSTNAME_BYTES_MAX}"
-            mistakes["hostname",] = Mistake(message, "shorten it")
+            mistakes["hostname",] = TemplateProblem(message, "shorten it")
     return replace(
         container,
         hostname=hostname,
@@ -323,20 +323,20 @@ def _is_mount_template(mount: Mount) -> bool:
     return any(map(has_placeholders, texts))
 
 
-def _fill_or_record(text: str, given: Group, path: Path, mistakes: Mistakes) -> str:
+def _fill_or_record(text: str, given: Group, path: Path, mistakes: TemplateProblems) -> str:
     result = fill(text, given)
-    if isinstance(result, Mistake):
+    if isinstance(result, TemplateProblem):
         mistakes[path] = result
         return text
     return result
 
 
-def _fill_variable(variable: EnvVar, given: Group, mistakes: Mistakes) -> EnvVar:
+def _fill_variable(variable: EnvVar, given: Group, mistakes: TemplateProblems) -> EnvVar:
     text = variable.value
     if text is None or not has_placeholders(text):
         return variable
     result = fill(text, given)
-    if isinstance(result, Mistake):
+    if isinstance(result, TemplateProblem):
         if _uses_swarm_fields(text):  # else it is meant for the program
             mistakes["environment", variable.name] = result
         return variable
@@ -349,7 +349,7 @@ def _uses_swarm_fields(text: str) -> bool:
     return any(_SWARM_FIELD.search(action) for action in actions)
 
 
-def _fill_mount(mount: Mount, given: Group, path: Path, mistakes: Mistakes) -> Mount:
+def _fill_mount(mount: Mount, given: Group, path: Path, mistakes: TemplateProblems) -> Mount:
     if not _is_mount_template(mount):
         return mount
     options = mount.volume and replace(
@@ -364,7 +364,7 @@ def _fill_mount(mount: Mount, given: Group, path: Path, mistakes: Mistakes) -> M
     )
 
 
-def _fill_map(values: StringMap, given: Group, path: Path, mistakes: Mistakes) -> StringMap:
+def _fill_map(values: StringMap, given: Group, path: Path, mistakes: TemplateProblems) -> StringMap:
     return string_map(
         {key: _fill_or_record(text, given, (*path, key), mistakes) for key, text in values}
     )
@@ -375,7 +375,7 @@ def _is_volume_template(volume: VolumeSpec) -> bool:
     return any(map(has_placeholders, texts))
 
 
-def fill_volume(volume: VolumeSpec, values: Placeholders, mistakes: Mistakes) -> VolumeSpec:
+def fill_volume(volume: VolumeSpec, values: Placeholders, mistakes: TemplateProblems) -> VolumeSpec:
     """Return a volume with its placeholders expanded; invalid ones are left unchanged.
 
     Args:
@@ -392,7 +392,7 @@ def fill_volume(volume: VolumeSpec, values: Placeholders, mistakes: Mistakes) ->
         if not is_name or len(name.encode()) > VOLUME_NAME_BYTES_MAX:
             message = f"{name[:100]!r} is not the name of a volume"
             hint = "use 2 to 255 letters, digits, '_', '.' and '-', a letter or digit first"
-            mistakes["name",] = Mistake(message, hint)
+            mistakes["name",] = TemplateProblem(message, hint)
     return replace(
         volume,
         name=name,
@@ -408,7 +408,7 @@ def functions_of(content: bytes) -> frozenset[str]:
     """Return which of `CONTENT_FUNCTIONS` a template of a config or secret calls."""
     try:
         called = _parse_template(_decode(content), CONTENT_FUNCTIONS).functions
-    except Fault:
+    except TemplateError:
         return frozenset()
     return called & frozenset(CONTENT_FUNCTIONS)
 
@@ -419,7 +419,7 @@ def fill_content(
     content: bytes,
     secrets: Mapping[str, bytes],
     configs: Mapping[str, bytes],
-) -> bytes | Mistake:
+) -> bytes | TemplateProblem:
     """Return the content of a config or secret with its placeholders filled in.
 
     Args:
@@ -452,7 +452,9 @@ def fill_content(
 
     functions = dict(zip(CONTENT_FUNCTIONS, (env, secret, config), strict=True))
     filled = fill(_decode(content), values.given, functions)
-    return filled if isinstance(filled, Mistake) else filled.encode(errors="surrogateescape")
+    return (
+        filled if isinstance(filled, TemplateProblem) else filled.encode(errors="surrogateescape")
+    )
 
 
 def _decode(content: bytes) -> str:
@@ -461,7 +463,7 @@ def _decode(content: bytes) -> str:
 
 def _name_argument(values: tuple[Value, ...]) -> str:
     if len(values) != 1 or not isinstance(values[0], str):
-        raise Fault("needs one name")
+        raise TemplateError("needs one name")
     return values[0]
 
 
@@ -474,5 +476,5 @@ def _mounted_content(
     name: str, what: str, sources: Mapping[str, str], contents: Mapping[str, bytes]
 ) -> bytes:
     if name not in sources:
-        raise Fault(f"the service mounts no {what} as {name!r}", f"add it under {what}s:")
+        raise TemplateError(f"the service mounts no {what} as {name!r}", f"add it under {what}s:")
     return contents.get(sources[name], b"")  # a missing one is reported elsewhere

@@ -15,7 +15,6 @@ __all__ = [
     "Block",
     "Call",
     "Dot",
-    "Fault",
     "Jump",
     "Literal",
     "Nested",
@@ -23,6 +22,7 @@ __all__ = [
     "Operand",
     "Pipeline",
     "Template",
+    "TemplateError",
     "Variable",
     "parse",
 ]
@@ -56,7 +56,7 @@ _KEYWORDS: Final = frozenset(("if", "with", "range", "else", "end", "break", "co
 _DEFINITION_KEYWORDS: Final = frozenset(("define", "template", "block"))
 
 
-class Fault(Exception):
+class TemplateError(Exception):
     """A template error, raised by `parse` and `run`.
 
     Attributes:
@@ -228,11 +228,11 @@ class _Parser:
             self._tokens = piece[::-1]
             try:
                 self._action()
-            except Fault as fault:
-                raise Fault(fault.message, fault.hint, at) from None
+            except TemplateError as fault:
+                raise TemplateError(fault.message, fault.hint, at) from None
         if self._open:
             block = self._open[-1].block
-            raise Fault(f"{block.word} is not closed", "add {{end}}", block.pipeline.at)
+            raise TemplateError(f"{block.word} is not closed", "add {{end}}", block.pipeline.at)
         return Template(tuple(self._nodes), self._fields, frozenset(self._called), len(text))
 
     @property
@@ -251,7 +251,7 @@ class _Parser:
         if word not in _KEYWORDS | _DEFINITION_KEYWORDS:
             self._content.append(self._pipeline())
         elif word in _DEFINITION_KEYWORDS:
-            raise Fault(f"{word} is not supported", "write the text in its place")
+            raise TemplateError(f"{word} is not supported", "write the text in its place")
         else:
             self._tokens.pop()
             self._keyword(word)
@@ -266,14 +266,14 @@ class _Parser:
                 self._else()
             case "break" | "continue":
                 if not any(opened.block.word == "range" for opened in self._open):
-                    raise Fault(f"{word} is outside of a range")
+                    raise TemplateError(f"{word} is outside of a range")
                 self._content.append(Jump(word))
             case _:
                 self._begin(word)
 
     def _begin(self, word: str, *, is_chained: bool = False) -> None:
         if len(self._open) >= DEPTH_MAX:
-            raise Fault(f"blocks are nested more than {DEPTH_MAX} deep")
+            raise TemplateError(f"blocks are nested more than {DEPTH_MAX} deep")
         variables = len(self._variables)
         block = Block(word, self._pipeline(variables_max=2 if word == "range" else 1))
         self._content.append(block)
@@ -282,7 +282,7 @@ class _Parser:
 
     def _else(self) -> None:
         if not self._open or self._open[-1].has_else:
-            raise Fault("else belongs to no if, with or range")
+            raise TemplateError("else belongs to no if, with or range")
         opened = self._open[-1]
         opened.nodes, opened.has_else = opened.block.otherwise, True
         self._is_root = opened.is_root
@@ -291,7 +291,7 @@ class _Parser:
 
     def _end(self) -> None:
         if not self._open:
-            raise Fault("end belongs to no if, with or range")
+            raise TemplateError("end belongs to no if, with or range")
         while True:
             opened = self._open.pop()
             del self._variables[opened.variables :]
@@ -304,7 +304,7 @@ class _Parser:
     def _pipeline(self, variables_max: int = 1, depth: int = 0) -> Pipeline:
         """Read up to the end of the action, or up to a closing parenthesis, which stays."""
         if depth > DEPTH_MAX:
-            raise Fault(f"parentheses are nested more than {DEPTH_MAX} deep")
+            raise TemplateError(f"parentheses are nested more than {DEPTH_MAX} deep")
         names, is_new = self._parse_declaration(variables_max)
         stages: list[Operand] = []
         while not stages or self._next == _PIPE:
@@ -314,7 +314,7 @@ class _Parser:
         if is_new:
             self._variables += names
             if len(self._variables) > VARIABLES_MAX:
-                raise Fault(f"there are more than {VARIABLES_MAX} variables")
+                raise TemplateError(f"there are more than {VARIABLES_MAX} variables")
         return Pipeline(tuple(stages), names, is_new, self._at)
 
     def _parse_declaration(self, variables_max: int) -> tuple[tuple[str, ...], bool]:
@@ -331,7 +331,7 @@ class _Parser:
             return (), False
         is_new = self._tokens[ahead - 1].text == ":="
         if len(names) > variables_max:
-            raise Fault(f"{len(names)} variables get one value")
+            raise TemplateError(f"{len(names)} variables get one value")
         if not is_new:
             for name in names:
                 self._check_variable(name)
@@ -348,10 +348,10 @@ class _Parser:
         if isinstance(first, Call):
             return Call(first.name, tuple(values))
         if first == Literal(None):
-            raise Fault("nil alone is not a value", "compare something with it")
+            raise TemplateError("nil alone is not a value", "compare something with it")
         if values or not is_first:
             hint = "functions come first, as in `eq A B`"
-            raise Fault(f"{_describe(first)} is not a function", hint)
+            raise TemplateError(f"{_describe(first)} is not a function", hint)
         return first
 
     def _operand(self, depth: int) -> Operand:
@@ -362,7 +362,9 @@ class _Parser:
             case "character":
                 character = _unquote(text)
                 if len(character) != 1:
-                    raise Fault(f"{text} is not a character", f'text is written as "{text[1:-1]}"')
+                    raise TemplateError(
+                        f"{text} is not a character", f'text is written as "{text[1:-1]}"'
+                    )
                 return Literal(ord(character))
             case "number":
                 return Literal(_parse_number(text))
@@ -383,7 +385,7 @@ class _Parser:
             self._raise_unexpected()
         pipeline = self._pipeline(depth=depth + 1)
         if not self._tokens:
-            raise Fault("a parenthesis is not closed")
+            raise TemplateError("a parenthesis is not closed")
         return Nested(pipeline, tuple(self._tokens.pop().text.split(".")[1:]))
 
     def _dot(self, path: tuple[str, ...]) -> Dot:
@@ -397,18 +399,18 @@ class _Parser:
             assert value is None or isinstance(value, bool), word
             return Literal(value)
         if word not in self._functions:
-            raise Fault(f"there is no function {word}")
+            raise TemplateError(f"there is no function {word}")
         self._called.add(word)
         return Call(word)
 
     def _check_variable(self, name: str) -> None:
         if name not in self._variables:
-            raise Fault(f"there is no variable {name}")
+            raise TemplateError(f"there is no variable {name}")
 
     def _raise_unexpected(self) -> NoReturn:
         if not self._tokens:
-            raise Fault("a value is missing")
-        raise Fault(f"{self._next.text} is not expected here")
+            raise TemplateError("a value is missing")
+        raise TemplateError(f"{self._next.text} is not expected here")
 
 
 def _describe(operand: Operand) -> str:
@@ -458,9 +460,9 @@ def _action_tokens(text: str, begin: int, at: int) -> tuple[list[_Token], re.Mat
         match = _TOKEN.match(text, at)
         if match is None:
             if at >= len(text) or text.find("}}", at) < 0:
-                raise Fault("{{ is not closed", "add }}", begin)
+                raise TemplateError("{{ is not closed", "add }}", begin)
             piece = text[at : at + 20].partition("}}")[0].split()[0]
-            raise Fault(f"{piece!r} is not valid here", "", begin)
+            raise TemplateError(f"{piece!r} is not valid here", "", begin)
         kind = match.lastgroup or ""
         if kind != "space":
             tokens.append(_Token(kind, match[0]))
@@ -473,9 +475,9 @@ def _parse_number(text: str) -> int:
     try:
         number = int(digits, 8 if is_octal and digits.lstrip("+-")[0] == "0" else 0)
     except ValueError:
-        raise Fault(f"{text[:40]} is not a number") from None
+        raise TemplateError(f"{text[:40]} is not a number") from None
     if not -(2**63) <= number < 2**63:
-        raise Fault(f"{text[:40]} has more than 64 bits")
+        raise TemplateError(f"{text[:40]} has more than 64 bits")
     return number
 
 
@@ -484,11 +486,11 @@ def _unquote(text: str) -> str:
         small, middle, large, octal, one = found.groups()
         if one is not None:
             if one not in _ESCAPED:
-                raise Fault(f"\\{one} is not a valid escape")
+                raise TemplateError(f"\\{one} is not a valid escape")
             return _ESCAPED[one]
         code = int(octal, 8) if octal else int(small or middle or large, 16)
         if code > 0x10FFFF or 0xD800 <= code < 0xE000:
-            raise Fault(f"{found[0]} is not a valid character")
+            raise TemplateError(f"{found[0]} is not a valid character")
         return chr(code)
 
     return _ESCAPE.sub(escaped, text[1:-1])

@@ -91,7 +91,7 @@ class ManagerKeys:
     Attributes:
         secrets_key: Encryption keys of secrets, 32 bytes each; the first is the current one.
         store_authority: etcd's CA bundle, PEM, including older CAs that are still trusted, as in
-            `dray.access.lineage`.
+            `dray.access.ca_rotation`.
         store_authority_key: Its private key, PEM.
         store_urls: Client URLs of the store's members.
         store_endorsements: Certificates, PEM, in which retired CAs cross-sign the current one. A

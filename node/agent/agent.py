@@ -23,39 +23,39 @@ from dray.model import (
 )
 from dray.names import ClusterId, NodeId, TaskId, job_of_run
 from dray.node.agent.core.adoption import (
-    adopted,
+    adopt_task,
     foreign_reason,
     is_newer,
     newest_containers,
-    with_current_clock,
+    rebase_monotonic_times,
 )
 from dray.node.agent.core.assignment import (
     AssignedTasks,
-    Held,
-    NotAccepted,
+    AssignmentContext,
+    RejectedAssignment,
     accept,
-    change_to,
-    unmet,
-    without_earlier_jobs,
+    diff_assignment,
+    drop_unrelated_jobs,
+    find_unmet_dependency,
 )
-from dray.node.agent.core.container_request import Work, unexplained_work
+from dray.node.agent.core.container_request import AttemptSpec, make_placeholder_attempt
 from dray.node.agent.core.image_retries import has_new_image_source
-from dray.node.agent.core.publication import is_returning, is_served, service_facts
+from dray.node.agent.core.publication import is_restarting_soon, is_served, service_facts
 from dray.node.agent.core.task import (
     ContainerEnded,
     Event,
-    HealthSeen,
+    HealthObserved,
     ImageSourceChanged,
     TaskState,
     Wanted,
     end_reason,
 )
-from dray.node.agent.disk.data_folder import Disk
-from dray.node.agent.disk.outputs import Outputs
-from dray.node.agent.logs import Followed
+from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.disk.job_logs import JobLogStore
+from dray.node.agent.logs import LogReaderCounts
+from dray.node.agent.scale_to_zero import ScaleToZero
 from dray.node.agent.shutdown import end_all
 from dray.node.agent.singletons import NoGuard, SingletonGuard, Singletons
-from dray.node.agent.sleeping import Sleeping
 from dray.node.agent.tasks.contents import ContentFiles
 from dray.node.agent.tasks.docker_sockets import DockerSockets
 from dray.node.agent.tasks.engine_outage import EngineOutage
@@ -148,8 +148,8 @@ class Agent:
             parts.runtime, self.tasks, parts.log, self.volumes_changed.send
         )
         self.directory = parts.disk.folder
-        self.followed = Followed()
-        self.outputs = Outputs(parts.disk.folder / "outputs", parts.runtime)
+        self.followed = LogReaderCounts()
+        self.outputs = JobLogStore(parts.disk.folder / "outputs", parts.runtime)
         self._steps = Steps(
             parts.runtime,
             parts.network,
@@ -227,19 +227,19 @@ class Agent:
 
     async def take(
         self, assignment: Assignment, projects: Iterable[ProjectParts]
-    ) -> NotAccepted | None:
+    ) -> RejectedAssignment | None:
         """Store and apply an assignment; return why it was refused, or None.
 
         Raises:
             DrayError: It cannot be written to the disk; the previous one stays in force.
         """
         cluster_id = self.cluster_id or assignment.cluster_id
-        held = Held(
+        held = AssignmentContext(
             cluster_id, self._settings.node_id, self.assigned, tuple(self._specs_ahead.values())
         )
         answer = accept(held, assignment, projects)
         self.hold_specs(assignment.specs)
-        if isinstance(answer, NotAccepted):
+        if isinstance(answer, RejectedAssignment):
             return answer
         await self._begin(answer)
         self._confirm()
@@ -248,7 +248,7 @@ class Agent:
     async def _begin(self, assigned: AssignedTasks) -> None:
         before = self.assigned
         self.tasks.set_rules(assigned)
-        change = change_to(assigned, before, self.tasks.states, self.tasks.orphans)
+        change = diff_assignment(assigned, before, self.tasks.states, self.tasks.orphans)
         if frozenset(change.orphans) != self.tasks.orphans:
             self.tasks.orphans = frozenset(change.orphans)
             self.tasks.changed.send()
@@ -257,7 +257,7 @@ class Agent:
             await asyncio.to_thread(self._parts.disk.write_assignment, assigned)
         self.assigned = assigned
         # Again: adoption may have found unknown containers meanwhile.
-        change = change_to(assigned, before, self.tasks.states, self.tasks.orphans)
+        change = diff_assignment(assigned, before, self.tasks.states, self.tasks.orphans)
         self.tasks.orphans = frozenset(change.orphans)
         for task in change.start:
             self.tasks.add(TaskState(task.task_id, task.slot, since_unix_s=self._clock.unix_s()))
@@ -270,7 +270,9 @@ class Agent:
         for task_id in change.keep:
             state = self.tasks.states[task_id]
             if state.health is Health.UNHEALTHY:  # a new restart rule may end it
-                self.tasks.apply(task_id, HealthSeen(state.health, state.reason.partition(": ")[2]))
+                self.tasks.apply(
+                    task_id, HealthObserved(state.health, state.reason.partition(": ")[2])
+                )
                 self._wake(task_id)
             elif state.state is AttemptState.REJECTED and has_new_image_source(
                 before, assigned, task_id
@@ -304,7 +306,7 @@ class Agent:
 
     # ---- called by the runners of tasks ----------------------------------------------------------
 
-    def work(self, state: TaskState) -> Work:
+    def work(self, state: TaskState) -> AttemptSpec:
         """Return what a task's newest attempt runs."""
         assert self.cluster_id is not None
         name, node_id = self._settings.node_name, self._settings.node_id
@@ -314,10 +316,12 @@ class Agent:
                 parts = self.assigned.parts(task.slot.project)
                 entry = self.assigned.entry(task)
                 version = self.assigned.assignment.version
-                return Work(
+                return AttemptSpec(
                     self.cluster_id, name, task, entry, parts, state.attempt, node_id, version
                 )
-        return unexplained_work(self.cluster_id, name, state.task_id, state.slot, state.attempt)
+        return make_placeholder_attempt(
+            self.cluster_id, name, state.task_id, state.slot, state.attempt
+        )
 
     def is_listed(self, task_id: TaskId) -> bool:
         """Return whether a task is assigned to the node."""
@@ -339,10 +343,12 @@ class Agent:
         if entry.singleton:
             await self.singletons.may_start(self.tasks.states[task_id])
         state = self.tasks.states[task_id]
-        dependencies = without_earlier_jobs(entry.depends_on, state, self.tasks.by_service())
+        dependencies = drop_unrelated_jobs(entry.depends_on, state, self.tasks.by_service())
         while True:
             number = self.tasks.changed.number
-            reason = unmet(dependencies, state.slot.project, self.tasks.by_service())
+            reason = find_unmet_dependency(
+                dependencies, state.slot.project, self.tasks.by_service()
+            )
             if self._is_ending:
                 reason = "waits for the machine to restart"
             if not reason:
@@ -350,7 +356,7 @@ class Agent:
             self.tasks.note(task_id, reason)
             await self.tasks.changed.wait(number)
 
-    async def _retain_job_log(self, work: Work, container_id: str) -> None:
+    async def _retain_job_log(self, work: AttemptSpec, container_id: str) -> None:
         """Retain the log of a job's container."""
         slot, task_id = work.task.slot, work.task.task_id
         if self.tasks.rules(task_id).is_job or job_of_run(slot.service):
@@ -373,7 +379,7 @@ class Agent:
         reason = state.reason
         if isinstance(event, ContainerEnded):
             reason = end_reason(await self._steps.explained(state.container_id, event))
-        self.tasks.tell_end(state, reason)
+        self.tasks.report_exit(state, reason)
         await self._clock.sleep(END_TOLD_S)
         self.tasks.release(state)
         with contextlib.suppress(DrayError):  # the attempt after the next one tries again
@@ -391,7 +397,7 @@ class Agent:
         """Return the tasks of a slot that are on this node."""
         return [state for state in self.tasks.states.values() if state.slot == slot]
 
-    async def may_run(self, work: Work) -> bool:
+    async def may_run(self, work: AttemptSpec) -> bool:
         """Return whether a container may start now; a singleton's is guarded from then on."""
         if work.attempt == 1 and self._parts.wait_for_dns is not None:  # a restart is no new client
             await self._parts.wait_for_dns()
@@ -464,14 +470,14 @@ class Agent:
             finally:
                 self._group = None
 
-    def _make_scale_to_zero(self) -> Sleeping:
+    def _make_scale_to_zero(self) -> ScaleToZero:
         """Create the controller that scales idle containers to zero."""
         parts = self._parts
 
         def may_sleep(task_id: TaskId) -> bool:
             return self.work(self.tasks.states[task_id]).entry.sleeps
 
-        return Sleeping(
+        return ScaleToZero(
             self.tasks,
             may_sleep,
             self._wake,
@@ -518,9 +524,9 @@ class Agent:
             state: TaskState | None
             is_same = known is not None and known.container_id in unchanged | self._ignored
             if known is not None and is_same and not is_newer(container, known):
-                state = with_current_clock(known, now)
+                state = rebase_monotonic_times(known, now)
             else:
-                state = adopted(
+                state = adopt_task(
                     known,
                     container,
                     self.tasks.rules(task_id),
@@ -628,7 +634,7 @@ class Agent:
             and state.container_id == container.container_id
             and container.state is ContainerState.RUNNING
             and self.tasks.apply(
-                state.task_id, HealthSeen(container.health, container.check_failure)
+                state.task_id, HealthObserved(container.health, container.check_failure)
             ).state
             is not state.state
         ):
@@ -733,7 +739,7 @@ class Agent:
             may_run = is_served(state) and not self._is_reboot
             return replace(state, health=Health.STARTING) if may_run else None
         if not is_served(state):
-            return state if is_returning(state) else None
+            return state if is_restarting_soon(state) else None
         if state.container_id not in self._ended:
             is_paused = state.container_id in self.tasks.paused
             return replace(state, health=Health.STARTING) if is_paused else state

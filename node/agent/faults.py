@@ -43,7 +43,7 @@ class Faults:
         }
         self._put(part, before, after)
 
-    def tell_faults(self, part: str, faults: Iterable[Fault]) -> None:
+    def replace_faults(self, part: str, faults: Iterable[Fault]) -> None:
         """Replace the faults of one component with ones that already have a start time.
 
         Several of one kind become one, with the messages of all and the earliest time.

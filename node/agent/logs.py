@@ -19,22 +19,29 @@ from dray.clock import Clock
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import SlotKey
 from dray.names import ClusterId, TaskId, is_run_of, job_of_run
-from dray.node.agent.disk.outputs import KeptOutput, Outputs
+from dray.node.agent.disk.job_logs import JobLogStore, RetainedLog
 from dray.node.agent.tasks.task_table import Signal, TaskTable
 from dray.node.runtime.interface import LogChunk, LogStream, Runtime
 from dray.node.runtime.interface import LogQuery as ContainerLogs
 from dray.views import LogLine, LogNotice, LogQuery
 from dray.views import LogStream as LineStream
 
-__all__ = ["QUEUE_LINES_MAX", "READ_OUT_WITHIN_S", "TAIL_MAX", "Followed", "LogReader", "wanted_by"]
+__all__ = [
+    "QUEUE_LINES_MAX",
+    "READER_DRAIN_TIMEOUT_S",
+    "TAIL_MAX",
+    "LogReader",
+    "LogReaderCounts",
+    "query_covers",
+]
 
 TAIL_MAX: Final = 100_000  # lines of one container
 SOURCES_MAX: Final = 1_024  # containers of one query
 QUEUE_LINES_MAX: Final = 1_000  # of all containers, waiting for the reader
 RETRY_S: Final = 0.5
-READ_OUT_WITHIN_S: Final = 10.0  # how long an ended container stays for readers of its logs
+READER_DRAIN_TIMEOUT_S: Final = 10.0  # how long an ended container stays for readers of its logs
 RUN_IDLE_S: Final = 30.0  # a job run's container stays until its readers stall for this long
-RUN_READ_OUT_MAX_S: Final = 600.0  # but no longer than this
+RUN_DRAIN_TIMEOUT_S: Final = 600.0  # but no longer than this
 _NANOSECONDS: Final = 1_000_000_000
 _STREAMS: Final = {LogStream.STDOUT: LineStream.STDOUT, LogStream.STDERR: LineStream.STDERR}
 
@@ -49,7 +56,7 @@ class _Source:
     task_id: TaskId
     slot: SlotKey
     attempt: int
-    kept: KeptOutput | None = None
+    kept: RetainedLog | None = None
 
     def line(self, chunk: LogChunk) -> LogLine:
         """Return a line with the names of its task."""
@@ -64,7 +71,7 @@ class _Source:
         )
 
 
-def wanted_by(query: LogQuery, slot: SlotKey) -> bool:
+def query_covers(query: LogQuery, slot: SlotKey) -> bool:
     """Return whether a query covers a slot. That of a job covers its runs."""
     names, name = query.services, slot.service
     return (
@@ -74,12 +81,12 @@ def wanted_by(query: LogQuery, slot: SlotKey) -> bool:
     )
 
 
-class Followed:
+class LogReaderCounts:
     """Counts the readers of each container's logs, so that it is not removed before they finish."""
 
     def __init__(self) -> None:
         """Start without readers."""
-        self.within_s = READ_OUT_WITHIN_S
+        self.within_s = READER_DRAIN_TIMEOUT_S
         self.run_idle_s = RUN_IDLE_S
         self._readers: Counter[str] = Counter()
         self._run_lines: dict[str, int] = {}  # lines read so far, of containers of runs
@@ -114,7 +121,7 @@ class Followed:
             await self._wait_for_readers(container_id, self.within_s)
             return
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(RUN_READ_OUT_MAX_S):
+            async with asyncio.timeout(RUN_DRAIN_TIMEOUT_S):
                 seen = -1
                 while (lines := self._run_lines.get(container_id, seen)) != seen:
                     seen = lines
@@ -137,8 +144,8 @@ class LogReader:
         tasks: TaskTable,
         runtime: Runtime,
         clock: Clock,
-        followed: Followed,
-        outputs: Outputs | None = None,
+        followed: LogReaderCounts,
+        outputs: JobLogStore | None = None,
     ) -> None:
         """Prepare the query; nothing is read yet."""
         self._outputs = outputs
@@ -189,13 +196,13 @@ class LogReader:
         """Return the containers that the query covers, including those of earlier attempts."""
         sources = []
         states = self._tasks.states.values()
-        others = {task.container_id for task in states if not wanted_by(self._query, task.slot)}
+        others = {task.container_id for task in states if not query_covers(self._query, task.slot)}
         for container in await self._runtime.containers(self._cluster_id, but=others):
             identity = container.identity
             if identity is None or not container.started_unix_s:
                 continue
             state = self._tasks.states.get(identity.task_id)
-            if state is not None and wanted_by(self._query, state.slot):
+            if state is not None and query_covers(self._query, state.slot):
                 sources.append(
                     _Source(
                         container.container_id, identity.task_id, identity.slot, identity.attempt
@@ -215,7 +222,7 @@ class LogReader:
         return [
             _Source(output.path.name, output.task_id, output.slot, output.attempt, output)
             for output in await self._outputs.found()
-            if wanted_by(self._query, output.slot)
+            if query_covers(self._query, output.slot)
             and (output.task_id, output.attempt) not in existing
             and output.written_unix_s >= self._query.kept_since_unix_s
         ]
@@ -321,7 +328,7 @@ class LogReader:
                     not container_id
                     or not state.started_unix_s
                     or container_id in self._following
-                    or not wanted_by(self._query, state.slot)
+                    or not query_covers(self._query, state.slot)
                 ):
                     continue
                 if len(self._following) >= SOURCES_MAX:

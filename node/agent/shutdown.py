@@ -11,12 +11,12 @@ from dray.clock import Clock
 from dray.errors import DeadlineExceeded
 from dray.model import AttemptState, ServiceKey, TaskSpecEntry
 from dray.names import TaskId
-from dray.node.agent.core.task import MachineStops, TaskState
+from dray.node.agent.core.task import HostShuttingDown, TaskState
 from dray.node.agent.tasks.hooks import stop_gracefully
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import Container, ContainerState, Runtime
 
-__all__ = ["SLACK_S", "end_all", "end_without_agent", "ready_to_end"]
+__all__ = ["SLACK_S", "end_all", "list_stoppable", "stop_without_agent"]
 
 SLACK_S: Final = 30.0  # beyond the grace periods: for the engine, and for endpoints to be withdrawn
 _MAY_RUN: Final = frozenset({AttemptState.CREATING, AttemptState.STARTING, AttemptState.RUNNING})
@@ -44,8 +44,8 @@ async def end_all(tasks: TaskTable, entry_of: Entries, wake: Callable[[TaskId], 
             # The grace period counts twice: for connections to drain, and for the process to end.
             async with asyncio.timeout(2 * longest_s + SLACK_S):
                 while len(_list_with_container(tasks)) >= len(left):
-                    for task_id in ready_to_end(tasks.states, entry_of):
-                        tasks.apply(task_id, MachineStops())
+                    for task_id in list_stoppable(tasks.states, entry_of):
+                        tasks.apply(task_id, HostShuttingDown())
                         wake(task_id)
                     await tasks.changed.wait(tasks.changed.number)
         except TimeoutError:
@@ -53,7 +53,7 @@ async def end_all(tasks: TaskTable, entry_of: Entries, wake: Callable[[TaskId], 
     await tasks.flushed()
 
 
-async def end_without_agent(
+async def stop_without_agent(
     runtime: Runtime, clock: Clock, containers: Iterable[Container], entry_of: Entries
 ) -> None:
     """Stop containers as `end_all` does, where no agent runs; nothing is stored.
@@ -85,7 +85,7 @@ async def end_without_agent(
     async with asyncio.TaskGroup() as group:
         while states:
             is_free.clear()
-            ready = ready_to_end(states, entry_of)
+            ready = list_stoppable(states, entry_of)
             if not ready and all(task.state is AttemptState.RUNNING for task in states.values()):
                 ready = list(states)  # of two revisions, which depend on each other
             for task_id in ready:
@@ -95,7 +95,7 @@ async def end_without_agent(
             await is_free.wait()
 
 
-def ready_to_end(states: Mapping[TaskId, TaskState], entry_of: Entries) -> list[TaskId]:
+def list_stoppable(states: Mapping[TaskId, TaskState], entry_of: Entries) -> list[TaskId]:
     """Return the running tasks that no other container on this node depends on."""
     needed = {
         ServiceKey(state.slot.project, dependency.service)

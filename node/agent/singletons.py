@@ -15,29 +15,29 @@ from dray.clock import Clock
 from dray.errors import DrayError, InvalidRequest
 from dray.log import Logger
 from dray.names import TaskId
-from dray.node.agent.core.container_request import Work
+from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.grants import Grants
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.task_table import Signal, TaskTable
-from dray.node.guard.guard import Guarded
-from dray.node.guard.process import STOP_S
+from dray.node.guard.guard import GuardedTask
+from dray.node.guard.process import STOP_GRACE_S
 from dray.node.runtime.core.signals import signal_number
 from dray.node_messages import GrantReply, GrantRequest
 
 __all__ = ["NoGuard", "SingletonGuard", "Singletons"]
 
-ASK_EVERY_S: Final = 1.0
-START_LEFT_S: Final = 4.0  # no container is started on a lease that expires sooner
+RENEW_INTERVAL_S: Final = 1.0
+LEASE_LEFT_MIN_S: Final = 4.0  # no container is started on a lease that expires sooner
 
 
 class SingletonGuard(Protocol):
     """Kills containers at lease expiry; see `dray.node.guard`. Its methods block."""
 
-    def read(self) -> tuple[Guarded, ...]:
+    def read(self) -> tuple[GuardedTask, ...]:
         """Return the tasks that were last written."""
         ...
 
-    def write(self, tasks: Iterable[Guarded]) -> None:
+    def write(self, tasks: Iterable[GuardedTask]) -> None:
         """Replace the guarded tasks."""
         ...
 
@@ -45,11 +45,11 @@ class SingletonGuard(Protocol):
 class NoGuard:
     """Guards nothing: for nodes that run no containers."""
 
-    def read(self) -> tuple[Guarded, ...]:
+    def read(self) -> tuple[GuardedTask, ...]:
         """Return nothing."""
         return ()
 
-    def write(self, tasks: Iterable[Guarded]) -> None:
+    def write(self, tasks: Iterable[GuardedTask]) -> None:
         """Check that there is nothing to guard."""
         assert not tuple(tasks), "nobody would end them"
 
@@ -61,7 +61,7 @@ class Singletons:
         self,
         tasks: TaskTable,
         guard: SingletonGuard,
-        work: Callable[[TaskState], Work],
+        work: Callable[[TaskState], AttemptSpec],
         clock: Clock,
         log: Logger,
     ) -> None:
@@ -80,7 +80,7 @@ class Singletons:
         self._clock = clock
         self._log = log
         self._grants = Grants()
-        self._guarded: dict[TaskId, Guarded] = {}
+        self._guarded: dict[TaskId, GuardedTask] = {}
         self._signalled: dict[TaskId, str] = {}  # containers that got their stop signal
         self._writing = asyncio.Lock()
         self._granted = Signal()  # also sent when a task comes or goes
@@ -117,7 +117,7 @@ class Singletons:
         number = self._granted.number
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(ASK_EVERY_S if self._guarded else None):
+                async with asyncio.timeout(RENEW_INTERVAL_S if self._guarded else None):
                     number = await self._granted.wait(number)
             await self._update_guard()
 
@@ -127,7 +127,7 @@ class Singletons:
         """Wait until a task has a lease; meanwhile its status gives the reason for waiting."""
         self._grants.claim(state.task_id, state.slot)
         self._tasks.changed.send()
-        while self._lease_left_s(state.task_id) < START_LEFT_S:
+        while self._lease_left_s(state.task_id) < LEASE_LEFT_MIN_S:
             number = self._granted.number
             self._tasks.note(state.task_id, self._describe_wait(state.task_id))
             await self._granted.wait(number)
@@ -136,7 +136,7 @@ class Singletons:
         """Register a starting container with the guard; return whether it may start."""
         is_registered = await self._update_guard()
         self._granted.send()  # `run` now has a task to watch
-        return is_registered and self._lease_left_s(task_id) >= START_LEFT_S
+        return is_registered and self._lease_left_s(task_id) >= LEASE_LEFT_MIN_S
 
     def has_lapsed(self, task_id: TaskId) -> bool:
         """Return whether the guard has ended a task's container, or is about to."""
@@ -144,7 +144,7 @@ class Singletons:
         if state is None or task_id not in self._grants.claims:
             return False
         is_signalled = self._signalled.get(task_id) == state.container_id
-        return is_signalled or self._lease_left_s(task_id) <= STOP_S
+        return is_signalled or self._lease_left_s(task_id) <= STOP_GRACE_S
 
     def _describe_wait(self, task_id: TaskId) -> str:
         claim = self._grants.claims.get(task_id)
@@ -173,7 +173,7 @@ class Singletons:
             self._drop_ended()
             claimed = frozenset(self._grants.claims)
             now_s = self._clock.boottime_s()
-            left_s = self._requested_at_s + ASK_EVERY_S - now_s
+            left_s = self._requested_at_s + RENEW_INTERVAL_S - now_s
             if claimed != self._requested or (claimed and left_s <= 0):
                 if claimed != self._requested:
                     self._granted.send()
@@ -186,7 +186,7 @@ class Singletons:
     def take(self, reply: GrantReply) -> None:
         """Take the leader's reply to a request."""
         for task_id, state in self._tasks.states.items():  # it comes too late for these containers
-            if task_id in self._grants.claims and self._lease_left_s(task_id) <= STOP_S:
+            if task_id in self._grants.claims and self._lease_left_s(task_id) <= STOP_GRACE_S:
                 self._signalled[task_id] = state.container_id
         self._grants.take(reply)
         self._granted.send()
@@ -218,7 +218,7 @@ class Singletons:
                 return False
             return True
 
-    def _as_guarded(self, task_id: TaskId) -> Guarded:
+    def _as_guarded(self, task_id: TaskId) -> GuardedTask:
         claim = self._grants.claims[task_id]
         # The guard exits when all deadlines are long past, so set an expired one to now.
         until_s = max(claim.until_s, self._clock.boottime_s())
@@ -229,4 +229,4 @@ class Singletons:
         with contextlib.suppress(InvalidRequest):
             wanted = self._work(state).entry.template.container.stop_signal
             number = signal_number(wanted or "TERM")
-        return Guarded(task_id, claim.slot, until_s, state.container_id, number)
+        return GuardedTask(task_id, claim.slot, until_s, state.container_id, number)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dray.access.reading import life_of
+from dray.access.certificate_info import validity_of
 from dray.addresses import HostPort
 from dray.errors import FailedPrecondition
-from dray.node.certificate.contact import try_schedulers
-from dray.node.certificate.core.dates import date, is_ending
-from dray.node.certificate.core.refusals import refusal_of
+from dray.node.certificate.core.dates import date, is_expiring_soon
+from dray.node.certificate.core.refusals import diagnose_tls_failure
+from dray.node.certificate.scheduler_client import probe_schedulers
 from dray.tls import TlsFiles
 
 __all__ = ["certificate_problems"]
@@ -29,12 +29,12 @@ def certificate_problems(
         tls = files.read()
     except FailedPrecondition as error:
         return ((error.message, "put the file back, or join again: `dray join ADDRESS --token …`"),)
-    validity, is_issued = life_of(tls.cert), bool(tls.server_name)
-    handshake = try_schedulers(schedulers, files)
-    refusal = refusal_of(validity, handshake, now_unix_s, is_issued=is_issued)
+    validity, is_issued = validity_of(tls.cert), bool(tls.server_name)
+    handshake = probe_schedulers(schedulers, files)
+    refusal = diagnose_tls_failure(validity, handshake, now_unix_s, is_issued=is_issued)
     if refusal is not None:
         return ((refusal.problem, refusal.repair),)
-    if is_ending(validity, now_unix_s):
+    if is_expiring_soon(validity, now_unix_s):
         why = "the log says why it was not renewed: journalctl -u dray-node"
         repair = why if is_issued else "replace it in time; the daemon loads the new one by itself"
         return ((f"this machine's certificate expires on {date(validity.ends_unix_s)}", repair),)

@@ -6,8 +6,8 @@ import asyncio
 import threading
 from dataclasses import replace
 
+from dray.access.certificate_info import should_use_previous
 from dray.access.files import write_certificate
-from dray.access.reading import is_fallback
 from dray.atomic_files import write_file
 from dray.errors import FailedPrecondition
 from dray.tls import Tls, TlsFiles
@@ -72,7 +72,7 @@ class Certificate:
             previous = replace(self.files, cert=self._previous, key=self._previous).read()
         except FailedPrecondition:
             return False
-        if not is_fallback(previous.cert, current.cert, current.ca, now_unix_s):
+        if not should_use_previous(previous.cert, current.cert, current.ca, now_unix_s):
             return False
         self.replace(previous)
         return True

@@ -12,24 +12,24 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable
 
-from dray.access.reading import Life, authority_ids, life_of, signer_id
+from dray.access.certificate_info import Validity, authority_ids, signer_id, validity_of
 from dray.clock import Clock
 from dray.errors import DrayError
 from dray.log import Logger
 from dray.model import FaultKind
 from dray.node.agent.faults import Faults
-from dray.node.certificate.contact import Contact
 from dray.node.certificate.core.dates import (
     date,
     days,
-    is_ending,
-    look_every_s,
-    pauses_s,
-    renew_soon_unix_s,
+    is_expiring_soon,
+    poll_interval_s,
+    renew_after_rotation_unix_s,
     renew_unix_s,
+    retry_bounds_s,
 )
-from dray.node.certificate.core.refusals import refusal_of
+from dray.node.certificate.core.refusals import diagnose_tls_failure
 from dray.node.certificate.files import Certificate
+from dray.node.certificate.scheduler_client import CertificateClient
 from dray.retry import Backoff
 from dray.tls import Tls
 
@@ -42,7 +42,7 @@ class Renewal:
     def __init__(
         self,
         certificate: Certificate,
-        contact: Contact,
+        contact: CertificateClient,
         *,
         is_connected: Callable[[], bool],
         authorities: Callable[[], tuple[str, ...]],
@@ -76,7 +76,7 @@ class Renewal:
         self._clock = clock
         self._rng = rng
         self._log = log
-        self._validity: Life | None = None
+        self._validity: Validity | None = None
         self._renew_unix_s = 0.0
         self._jitter = 0.0  # drawn for each certificate
         self._failures = 0
@@ -88,7 +88,7 @@ class Renewal:
         has_renewed = False
         while True:
             tls = await self._certificate.current()
-            validity = life_of(tls.cert)
+            validity = validity_of(tls.cert)
             if tls.server_name and await self._fall_back(validity):
                 continue
             if has_renewed or validity != self._validity:
@@ -97,18 +97,20 @@ class Renewal:
                 self._renew_unix_s = renew_unix_s(validity, self._jitter)
                 # If the clock is ahead of the issuer's, every new certificate is due at once.
                 is_futile = has_renewed and self._clock.unix_s() >= self._renew_unix_s
-                pause_s = pauses_s(validity)[1] if is_futile else 0.0
+                pause_s = retry_bounds_s(validity)[1] if is_futile else 0.0
                 self._retry_at_s = self._clock.monotonic_s() + pause_s
             if self._is_outdated(tls):  # at every poll, since the clock may have been set back
-                soon_unix_s = renew_soon_unix_s(validity, self._clock.unix_s(), self._jitter)
+                soon_unix_s = renew_after_rotation_unix_s(
+                    validity, self._clock.unix_s(), self._jitter
+                )
                 self._renew_unix_s = min(self._renew_unix_s, soon_unix_s)
             has_renewed = self._is_due(tls) and await self._renew(tls, validity)
             if has_renewed:
                 continue
             self._faults.tell("certificate", await self._find_faults(tls, validity))
-            await self._clock.sleep(look_every_s(validity))
+            await self._clock.sleep(poll_interval_s(validity))
 
-    async def _fall_back(self, validity: Life) -> bool:
+    async def _fall_back(self, validity: Validity) -> bool:
         """Use the previous certificate if only that one is valid now; return whether it is."""
         now_unix_s = self._clock.unix_s()
         if validity.covers(now_unix_s):
@@ -134,7 +136,7 @@ class Renewal:
             return False
         return signer_id(tls.cert) != ca_ids[0] or set(authority_ids(tls.ca)) != set(ca_ids)
 
-    async def _renew(self, tls: Tls, validity: Life) -> bool:
+    async def _renew(self, tls: Tls, validity: Validity) -> bool:
         """Replace the certificate; return False if that failed, and is to be tried later."""
         try:
             renewed = await self._contact.renewed(tls)
@@ -142,23 +144,23 @@ class Renewal:
         except DrayError as error:
             self._failures += 1
             self._error = str(error)
-            wait_s = Backoff(*pauses_s(validity)).delay_s(self._failures, self._rng)
+            wait_s = Backoff(*retry_bounds_s(validity)).delay_s(self._failures, self._rng)
             self._retry_at_s = self._clock.monotonic_s() + wait_s
             until = date(validity.ends_unix_s)
             self._log.warning("certificate not renewed", error=self._error, until=until)
             return False
-        self._log.info("certificate renewed", until=date(life_of(renewed.cert).ends_unix_s))
+        self._log.info("certificate renewed", until=date(validity_of(renewed.cert).ends_unix_s))
         if signer_id(renewed.cert) != signer_id(tls.cert):
             await self._reconnect()  # the leader counts nodes still on the old CA
         return True
 
-    async def _find_faults(self, tls: Tls, life: Life) -> dict[FaultKind, str]:
+    async def _find_faults(self, tls: Tls, life: Validity) -> dict[FaultKind, str]:
         """Return the faults of the certificate, or of the clock that it is checked against."""
         faults = {}
         now_unix_s = self._clock.unix_s()
         if self._certificate.problem:
             faults[FaultKind.CERTIFICATE] = self._certificate.problem
-        elif is_ending(life, now_unix_s) and now_unix_s < life.ends_unix_s:
+        elif is_expiring_soon(life, now_unix_s) and now_unix_s < life.ends_unix_s:
             left = days(life.ends_unix_s - now_unix_s)
             why = f", and could not be renewed: {self._error}" if self._error else ""
             text = f"this machine's certificate expires in {left}, on {date(life.ends_unix_s)}{why}"
@@ -166,7 +168,9 @@ class Renewal:
         if self._is_connected():
             return faults
         is_issued = bool(tls.server_name)
-        refusal = refusal_of(life, await self._contact.shown(), now_unix_s, is_issued=is_issued)
+        refusal = diagnose_tls_failure(
+            life, await self._contact.shown(), now_unix_s, is_issued=is_issued
+        )
         if refusal is not None:
             kind = FaultKind.CLOCK_OFF if refusal.is_clock else FaultKind.CERTIFICATE
             faults[kind] = f"{refusal.problem}; {refusal.repair}"

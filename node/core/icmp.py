@@ -5,17 +5,17 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-__all__ = ["SMALLEST", "echo_reply", "echo_request"]
+__all__ = ["PACKET_BYTES_MIN", "echo_request", "parse_echo_reply"]
 
 _REQUEST: Final = 8
 _REPLY: Final = 0
 _HEADER: Final = struct.Struct("!BBHHH")
 _IP_BYTES: Final = 20
-SMALLEST: Final = _IP_BYTES + _HEADER.size
+PACKET_BYTES_MIN: Final = _IP_BYTES + _HEADER.size
 """Bytes of a packet without a payload."""
 
 
-def echo_request(identifier: int, sequence: int, size: int = SMALLEST) -> bytes:
+def echo_request(identifier: int, sequence: int, size: int = PACKET_BYTES_MIN) -> bytes:
     """Return an ICMP echo request (RFC 792); both numbers are 16 bits.
 
     Args:
@@ -26,10 +26,12 @@ def echo_request(identifier: int, sequence: int, size: int = SMALLEST) -> bytes:
     zero = _HEADER.pack(_REQUEST, 0, 0, identifier, sequence)
     total = sum(struct.unpack("!4H", zero))
     total = (total & 0xFFFF) + (total >> 16)
-    return _HEADER.pack(_REQUEST, 0, 0xFFFF & ~total, identifier, sequence) + bytes(size - SMALLEST)
+    return _HEADER.pack(_REQUEST, 0, 0xFFFF & ~total, identifier, sequence) + bytes(
+        size - PACKET_BYTES_MIN
+    )
 
 
-def echo_reply(packet: bytes, identifier: int) -> tuple[str, int]:
+def parse_echo_reply(packet: bytes, identifier: int) -> tuple[str, int]:
     """Return (source, sequence) of a reply to our request; the source is empty otherwise."""
     length = (packet[0] & 0x0F) * 4 if packet else 0
     if length < _IP_BYTES or len(packet) < length + _HEADER.size:

@@ -39,9 +39,9 @@ __all__ = [
     "weighted",
 ]
 
-WEIGHTED_MAX: Final = 1_000  # entries in a weighted list
+WEIGHTED_ENTRIES_MAX: Final = 1_000  # entries in a weighted list
 NO_TRAFFIC: Final = "its revision gets no traffic"
-ERROR_MAX: Final = 0.05  # relative error of a share: 4.75 % is good enough for 5 %
+SHARE_ERROR_MAX: Final = 0.05  # relative error of a share: 4.75 % is good enough for 5 %
 
 
 _ReplicaKey: TypeAlias = tuple[SlotKey, bool]
@@ -170,16 +170,16 @@ def _weighted_counts(new: int, old: int, percent: int) -> tuple[int, int]:
     if percent <= 0 or percent >= 100:
         return (0, old) if percent <= 0 else (new, 0)
     wanted = percent / 100
-    for copies in range(1, WEIGHTED_MAX // new + 1):
+    for copies in range(1, WEIGHTED_ENTRIES_MAX // new + 1):
         of_new = copies * new
         of_old = max(1, round(of_new * (1 - wanted) / wanted / old)) * old
-        if of_new + of_old > WEIGHTED_MAX:
+        if of_new + of_old > WEIGHTED_ENTRIES_MAX:
             break
         error = abs(of_new / (of_new + of_old) - wanted)
-        if error <= ERROR_MAX * min(wanted, 1 - wanted):
+        if error <= SHARE_ERROR_MAX * min(wanted, 1 - wanted):
             return of_new, of_old
-    of_new = max(1, round(WEIGHTED_MAX * wanted))
-    return of_new, WEIGHTED_MAX - of_new
+    of_new = max(1, round(WEIGHTED_ENTRIES_MAX * wanted))
+    return of_new, WEIGHTED_ENTRIES_MAX - of_new
 
 
 def has_ready(views: Iterable[EndpointView]) -> bool:

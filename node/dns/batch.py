@@ -5,7 +5,7 @@ and sends preallocated memory: a response overwrites its query, whose id and sou
 With 64 queries waiting, each costs 5 to 6 µs of CPU time instead of 8 to 9. A lone query would take
 5 µs longer, so `DnsServer` reads the first few one at a time. Coalescing responses to one client
 (UDP_SEGMENT) saves more with 8 sockets, but nothing with the 16 of a busy node. IPv4 only;
-`Batch.make` returns None if libc lacks these calls.
+`DatagramBatch.make` returns None if libc lacks these calls.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from dray.node.dns.core.cache import Ready
+from dray.node.dns.core.cache import ResponseTable
 from dray.node.dns.core.config import ServerCounts
 
-__all__ = ["DATAGRAMS_MAX", "QUERY_BYTES_MAX", "Batch"]
+__all__ = ["DATAGRAMS_MAX", "QUERY_BYTES_MAX", "DatagramBatch"]
 
 DATAGRAMS_MAX: Final = 64  # read from one socket before moving on to the next
 QUERY_BYTES_MAX: Final = 4_096  # a query has one name; a longer datagram is cut and malformed
@@ -37,7 +37,7 @@ _HEADER: Final = struct.Struct("=QI4xQQQQI4xI4x")
 _LENGTHS: Final = [struct.Struct("=" + "56xI4x" * n) for n in range(DATAGRAMS_MAX + 1)]
 _SOURCES: Final = [struct.Struct("4x4s8x" * n) for n in range(DATAGRAMS_MAX + 1)]
 
-Miss = Callable[[socket.socket, bytes, tuple[str, int]], None]
+CacheMissHandler = Callable[[socket.socket, bytes, tuple[str, int]], None]
 """Handles a cache miss; called with the socket, the datagram and its source."""
 
 
@@ -50,7 +50,7 @@ class _KernelBuffer:
         self.address = ctypes.addressof(ctypes.c_char.from_buffer(self.bytes))
 
 
-class Batch:
+class DatagramBatch:
     """Buffers for one batch of datagrams. For one thread, and any number of sockets."""
 
     def __init__(self) -> None:
@@ -84,7 +84,7 @@ class Batch:
         _HEADER.pack_into(headers.bytes, n * _HEADER.size, *header)
 
     @classmethod
-    def make(cls) -> Batch | None:
+    def make(cls) -> DatagramBatch | None:
         """Return a batch, or None if the platform is not 64-bit or lacks sendmmsg."""
         is_64_bits = sys.maxsize > 2**32
         return cls() if is_64_bits and hasattr(ctypes.CDLL(None), "sendmmsg") else None
@@ -92,8 +92,8 @@ class Batch:
     def drain(
         self,
         bound: socket.socket,
-        tables: Mapping[bytes, Ready],
-        miss: Miss,
+        tables: Mapping[bytes, ResponseTable],
+        miss: CacheMissHandler,
         counts: ServerCounts,
         most: int = DATAGRAMS_MAX,
     ) -> int:

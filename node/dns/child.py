@@ -33,12 +33,17 @@ from dray.addresses import HostPort
 from dray.clock import Clock, SystemClock, sleep_in_step
 from dray.errors import InvalidRequest
 from dray.node.dns.core.config import ServerConfig
-from dray.node.dns.core.feed import Mirror, ServiceUpdate
+from dray.node.dns.core.feed import ServiceUpdate, ViewReplica
 from dray.node.dns.core.resolv_conf import parse_resolv_conf, upstreams_of
 from dray.node.dns.frames import Kind, frame, read_frame
-from dray.node.dns.handover import Place, Staying, hand_over
+from dray.node.dns.handover import HandoverSocket, Staying, hand_over
 from dray.node.dns.nameserver import DnsServer, pause
-from dray.node.dns.priority import LOOK_S, SHARE_MAX, Urgency, apply
+from dray.node.dns.priority import (
+    CPU_CHECK_INTERVAL_S,
+    REALTIME_CPU_SHARE_MAX,
+    PriorityPolicy,
+    apply,
+)
 from dray.node.dns.sockets import BoundSockets
 
 if TYPE_CHECKING:
@@ -47,12 +52,12 @@ if TYPE_CHECKING:
 __all__ = ["main"]
 
 RESOLV_CONF_BYTES_MAX: Final = 65_536
-LOOK_AROUND_S: Final = 1.0  # between checks for a successor and for remaining clients
-RESOLV_CONF_EVERY_S: Final = 2  # how soon a changed list of name servers is noticed
+ORPHAN_POLL_INTERVAL_S: Final = 1.0  # between checks for a successor and for remaining clients
+RESOLV_CONF_POLL_INTERVAL_S: Final = 2  # how soon a changed list of name servers is noticed
 READ_BYTES_MAX: Final = 2**20  # of messages read ahead
 # Garbage collection thresholds. Full collections are rare because one delays all responses, by
 # about 30 ms with 10,000 endpoints.
-COLLECT_AFTER: Final = (50_000, 20, 1_000)
+GC_THRESHOLDS: Final = (50_000, 20, 1_000)
 _PR_SET_PDEATHSIG: Final = 1  # <linux/prctl.h>
 
 
@@ -73,11 +78,11 @@ class _ServerProcess:
         self._resolv_conf = resolv_conf
         self._writer = writer
         self._clock = clock
-        self._mirror = Mirror()
+        self._mirror = ViewReplica()
         self._server = DnsServer(config, clock=clock, rng=rng, id_rng=system)
         self._upstreams: tuple[HostPort, ...] | None = None
         self._staying = staying
-        self._handover_socket = Place(staying.place) if staying is not None else None
+        self._handover_socket = HandoverSocket(staying.place) if staying is not None else None
         self._handover_fault = ""
         self._clients: tuple[str, ...] = ()
         self._is_answering = asyncio.Event()
@@ -120,7 +125,7 @@ class _ServerProcess:
 
     # ---- without the parent
 
-    async def _serve_orphaned(self, staying: Staying, place: Place) -> None:
+    async def _serve_orphaned(self, staying: Staying, place: HandoverSocket) -> None:
         """Continue to answer without the parent, as long as there are clients and no successor."""
         self._is_orphaned = True
         _detach_output()
@@ -129,12 +134,12 @@ class _ServerProcess:
                 place.leave()
                 return
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_AROUND_S):
+                async with asyncio.timeout(ORPHAN_POLL_INTERVAL_S):
                     await self._handover_ended.wait()
             self._handover_ended.clear()
         await self._server.finish()
 
-    async def _accept_handovers(self, place: Place, bound: BoundSockets) -> None:
+    async def _accept_handovers(self, place: HandoverSocket, bound: BoundSockets) -> None:
         """Claim the handover socket once serving; then serve each daemon that connects to it."""
         await self._is_answering.wait()
         try:
@@ -195,7 +200,9 @@ class _ServerProcess:
         last_status = b""
         while True:
             newest = (
-                _fingerprint_file(self._resolv_conf) if turn % RESOLV_CONF_EVERY_S == 0 else stamp
+                _fingerprint_file(self._resolv_conf)
+                if turn % RESOLV_CONF_POLL_INTERVAL_S == 0
+                else stamp
             )
             if newest != stamp or text is None:
                 stamp = newest
@@ -218,7 +225,7 @@ class _ServerProcess:
 
         While usage is low, a profiling timer triggers the next check instead of polling.
         """
-        urgency = Urgency()
+        urgency = PriorityPolicy()
         apply(is_urgent=urgency.is_urgent)
         is_busy = asyncio.Event()
         asyncio.get_running_loop().add_signal_handler(signal.SIGPROF, is_busy.set)
@@ -227,10 +234,12 @@ class _ServerProcess:
             while True:
                 if urgency.is_urgent:
                     is_busy.clear()
-                    signal.setitimer(signal.ITIMER_PROF, LOOK_S * SHARE_MAX)
+                    signal.setitimer(
+                        signal.ITIMER_PROF, CPU_CHECK_INTERVAL_S * REALTIME_CPU_SHARE_MAX
+                    )
                     await is_busy.wait()
                 else:
-                    await self._clock.sleep(LOOK_S)
+                    await self._clock.sleep(CPU_CHECK_INTERVAL_S)
                 now_used_s, now_s = time.process_time(), self._clock.monotonic_s()
                 if urgency.note(now_used_s - used_s, now_s - at_s):
                     apply(is_urgent=urgency.is_urgent)
@@ -295,7 +304,7 @@ def _freeze_gc() -> None:
     """Exclude all objects that exist now from garbage collection."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(*COLLECT_AFTER)
+    gc.set_threshold(*GC_THRESHOLDS)
 
 
 async def _serve(control: int, bound: BoundSockets, staying: Staying | None) -> None:

@@ -14,7 +14,7 @@ from dray.node.dns.core.names import Labels, text_of
 from dray.node.dns.core.resolver import Answer, Forward, resolve
 from dray.node.dns.core.upstream import question_of
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query, RCode, parse_query
-from dray.node.dns.core.zone import NODE_ASKER, Asker, Considered, Found
+from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, LookupResult, ServiceMatch
 from dray.node.dns.nameserver import DnsServer
 from dray.views import DnsAnswer, DnsEndpoint, DnsQuery
 
@@ -52,28 +52,28 @@ def _parse(query: DnsQuery) -> Query:
     return parsed
 
 
-def _get_client(query: DnsQuery, server: DnsServer) -> Asker:
+def _get_client(query: DnsQuery, server: DnsServer) -> DnsClient:
     """Return the client identity that a query is made for."""
     if not query.project:
-        return NODE_ASKER
+        return HOST_CLIENT
     if not query.service:
         if not server.zone.has_project(query.project):
             raise InvalidRequest(
                 f"no service of the project {query.project} is running",
                 hint="see `dray ls`, or use the full name",
             )
-        return Asker(query.project)
+        return DnsClient(query.project)
     networks = server.zone.networks_of(ServiceKey(query.project, query.service))
     if networks is None:
         raise InvalidRequest(
             f"the service {query.project}/{query.service} is not running",
             hint="see `dray ps`, or ask for the project's name alone",
         )
-    return Asker(query.project, networks)
+    return DnsClient(query.project, networks)
 
 
 def _explain_zone_response(
-    asked: Query, found: Found, answer: Answer, view: FactView | None
+    asked: Query, found: LookupResult, answer: Answer, view: FactView | None
 ) -> DnsAnswer:
     message = dns.message.from_wire(answer.variants[0])
     endpoints = [endpoint for match in found.considered for endpoint in _endpoints(match, view)]
@@ -93,7 +93,7 @@ def _explain_zone_response(
     )
 
 
-def _endpoints(considered: Considered, view: FactView | None) -> list[DnsEndpoint]:
+def _endpoints(considered: ServiceMatch, view: FactView | None) -> list[DnsEndpoint]:
     endpoints: list[DnsEndpoint] = []
     for judged in considered.selection.judged:
         node_id = judged.view.node_id

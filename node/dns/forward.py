@@ -3,11 +3,12 @@
 - Identical questions are sent once, however many clients wait. That also bounds a forwarding
   loop: a query that returns to us waits for itself and times out.
 - Servers are tried in resolv.conf order. The next one is queried when one fails or has not
-  responded within `STEP_S`; earlier ones may still respond. An unresponsive server is tried last
-  for a while.
+  responded within `NEXT_SERVER_DELAY_S`; earlier ones may still respond. An unresponsive server is
+  tried last for a while.
 - Each question has its own socket, and so its own port, and a random id; responses that do not
   match are dropped. A truncated response is retried over TCP.
-- A server that forwards to this node is detected by a random probe name (`is_probe`) and skipped.
+- A server that forwards to this node is detected by a random probe name (`is_loop_probe`) and
+  skipped.
 - If all servers fail, a recently expired response is served; otherwise SERVFAIL.
 """
 
@@ -26,15 +27,15 @@ from typing import Final
 
 from dray.addresses import HostPort
 from dray.clock import Clock
-from dray.node.dns.core.config import DEADLINE_S
+from dray.node.dns.core.config import UPSTREAM_TIMEOUT_S
 from dray.node.dns.core.names import ZONE_LABELS, Labels
 from dray.node.dns.core.upstream import (
-    Kept,
-    KeptAnswers,
     Question,
     Rejected,
+    UpstreamCache,
+    UpstreamResponse,
     accept,
-    answer_with,
+    adapt_response,
     failure,
     question_bytes,
     question_of,
@@ -42,17 +43,17 @@ from dray.node.dns.core.upstream import (
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query
 from dray.node.dns.tcp_framing import receive_message, send_message
 
-__all__ = ["STEP_S", "Forwarder", "Waiter", "is_probe"]
+__all__ = ["NEXT_SERVER_DELAY_S", "Forwarder", "Waiter", "is_loop_probe"]
 
-STEP_S: Final = 0.4  # after which the next server is asked as well
-STALE_DEADLINE_S: Final = 1.0  # timeout when a stale response is available
+NEXT_SERVER_DELAY_S: Final = 0.4  # after which the next server is asked as well
+TIMEOUT_WITH_STALE_S: Final = 1.0  # timeout when a stale response is available
 STALE_TTL_S: Final = 1
 TRIES_MAX: Final = 6  # of one question, over all servers
-FORGERIES_MAX: Final = 16  # mismatched responses read per attempt
+MISMATCHES_MAX: Final = 16  # mismatched responses read per attempt
 QUESTIONS_MAX: Final = 512  # asked at once
 CLIENT_WAITS_MAX: Final = 256  # of one client at once: a crawler asks for A and AAAA together
 QUESTION_WAITS_MAX: Final = 256  # clients that wait for one question
-SILENT_S: Final = 10.0  # how long an unresponsive server is tried last
+DEMOTION_S: Final = 10.0  # how long an unresponsive server is tried last
 RECEIVED_BYTES_MAX: Final = 65_535
 _PROBE_LABEL: Final = "_loop"
 _TXT: Final = 16
@@ -106,7 +107,7 @@ class _Waiting:
     by_client: Counter[str] = field(default_factory=Counter)
 
 
-def is_probe(labels: Labels) -> bool:
+def is_loop_probe(labels: Labels) -> bool:
     """Return whether a name is one of the forwarder's loop detection probes."""
     return len(labels) == len(ZONE_LABELS) + 2 and labels[1:] == (_PROBE_LABEL, *ZONE_LABELS)
 
@@ -119,7 +120,7 @@ class Forwarder:
         group: asyncio.TaskGroup,
         clock: Clock,
         rng: random.Random,
-        deadline_s: float = DEADLINE_S,
+        deadline_s: float = UPSTREAM_TIMEOUT_S,
     ) -> None:
         """Forward nothing until `set_servers`.
 
@@ -135,7 +136,7 @@ class Forwarder:
         self._rng = rng
         self._servers: list[_Server] = []
         self._waiting = _Waiting()
-        self._cache = KeptAnswers()
+        self._cache = UpstreamCache()
         self._turns = itertools.count()
         self._probes: dict[str, _Server] = {}
         self.counts = _Counts()
@@ -169,7 +170,7 @@ class Forwarder:
     # ---- asking
 
     @property
-    def is_waited_for(self) -> bool:
+    def has_pending_queries(self) -> bool:
         """Whether any query is pending."""
         return bool(self._waiting.by_question)
 
@@ -178,7 +179,7 @@ class Forwarder:
         cached = self._cache.get(question_of(query), self._clock.monotonic_s())
         if cached is None:
             return None
-        return answer_with(cached[0], query, cached[1], size_bytes_max, next(self._turns))
+        return adapt_response(cached[0], query, cached[1], size_bytes_max, next(self._turns))
 
     def submit(self, waiter: Waiter) -> None:
         """Forward a query; `waiter.reply` is called once, with the response or SERVFAIL."""
@@ -202,7 +203,7 @@ class Forwarder:
         self._waiting.by_question[question] = [waiter]
         self._group.create_task(self._answer(question))
 
-    async def look_up(self, question: Question) -> tuple[Kept | None, bool]:
+    async def look_up(self, question: Question) -> tuple[UpstreamResponse | None, bool]:
         """Return the response to a question, or None; and whether it came from the cache."""
         now_s = self._clock.monotonic_s()
         cached = self._cache.get(question, now_s)
@@ -211,7 +212,7 @@ class Forwarder:
         stale = self._cache.stale(question, now_s)
         self.counts.asked += 1
         kept = await self._ask(
-            question, STALE_DEADLINE_S if stale is not None else self._deadline_s
+            question, TIMEOUT_WITH_STALE_S if stale is not None else self._deadline_s
         )
         if kept is not None:
             self._cache.put(question, kept, self._clock.monotonic_s())
@@ -235,14 +236,14 @@ class Forwarder:
                 waiter.reply(failure(waiter.query, waiter.size_bytes_max))
             else:
                 size, turn = waiter.size_bytes_max, next(self._turns)
-                waiter.reply(answer_with(kept, waiter.query, kept.ttl_s, size, turn))
+                waiter.reply(adapt_response(kept, waiter.query, kept.ttl_s, size, turn))
 
-    async def _ask(self, question: Question, deadline_s: float) -> Kept | None:
+    async def _ask(self, question: Question, deadline_s: float) -> UpstreamResponse | None:
         """Return the first successful response, else an error response, else None."""
         ends_at_s = self._clock.monotonic_s() + deadline_s
         tries = self._iter_attempts()
-        running: set[asyncio.Task[Kept | None]] = set()
-        failed: Kept | None = None
+        running: set[asyncio.Task[UpstreamResponse | None]] = set()
+        failed: UpstreamResponse | None = None
         try:
             while (left_s := ends_at_s - self._clock.monotonic_s()) > 0:
                 server = next(tries, None)
@@ -251,7 +252,7 @@ class Forwarder:
                     running.add(asyncio.create_task(ask))
                 elif not running:
                     break
-                step_s = left_s if server is None else min(STEP_S, left_s)
+                step_s = left_s if server is None else min(NEXT_SERVER_DELAY_S, left_s)
                 done, running = await asyncio.wait(
                     running, timeout=step_s, return_when=asyncio.FIRST_COMPLETED
                 )
@@ -273,7 +274,7 @@ class Forwarder:
         for at in range(TRIES_MAX if servers else 0):
             yield servers[at % len(servers)]
 
-    async def _ask_server(self, server: _Server, question: Question) -> Kept | None:
+    async def _ask_server(self, server: _Server, question: Question) -> UpstreamResponse | None:
         """Ask one server, over TCP if need be; None: it gave no answer."""
         ident = self._rng.getrandbits(16)
         start_s = self._clock.monotonic_s()
@@ -288,25 +289,25 @@ class Forwarder:
         except asyncio.CancelledError:
             # Another server won, or time ran out. Demote this one only if it had enough time.
             now_s = self._clock.monotonic_s()
-            if now_s - start_s >= STEP_S:
-                server.silent_until_s = now_s + SILENT_S
+            if now_s - start_s >= NEXT_SERVER_DELAY_S:
+                server.silent_until_s = now_s + DEMOTION_S
             raise
         except OSError:
             response = None
-        if isinstance(response, Kept):
+        if isinstance(response, UpstreamResponse):
             server.silent_until_s = 0.0
             return response
-        server.silent_until_s = self._clock.monotonic_s() + SILENT_S
+        server.silent_until_s = self._clock.monotonic_s() + DEMOTION_S
         return None
 
     async def _query_udp(
         self, address: HostPort, question: Question, ident: int, data: bytes
-    ) -> Kept | Rejected:
+    ) -> UpstreamResponse | Rejected:
         loop = asyncio.get_running_loop()
         with _socket(address, socket.SOCK_DGRAM) as bound:
             await loop.sock_connect(bound, (address.host, address.port))
             await loop.sock_sendall(bound, data)
-            for _ in range(FORGERIES_MAX):
+            for _ in range(MISMATCHES_MAX):
                 answer = await loop.sock_recv(bound, RECEIVED_BYTES_MAX)
                 response = accept(question, ident, answer, str(address.host))
                 if response is not Rejected.NOT_THE_ANSWER:
@@ -316,7 +317,7 @@ class Forwarder:
 
     async def _query_tcp(
         self, address: HostPort, question: Question, ident: int, data: bytes
-    ) -> Kept | Rejected:
+    ) -> UpstreamResponse | Rejected:
         loop = asyncio.get_running_loop()
         with _socket(address, socket.SOCK_STREAM) as bound:
             await loop.sock_connect(bound, (address.host, address.port))

@@ -1,8 +1,8 @@
 """Hands the DNS sockets over to the next daemon's server, so DNS survives a daemon restart.
 
-The server listens on a handover socket (`Place`) in a root-only directory. A server that starts
-serving claims that path by a rename, and the one that lost it exits (`child`). So exactly one
-server remains, whichever process was killed in between. A starting daemon connects there and
+The server listens on a handover socket (`HandoverSocket`) in a root-only directory. A server that
+starts serving claims that path by a rename, and the one that lost it exits (`child`). So exactly
+one server remains, whichever process was killed in between. A starting daemon connects there and
 receives the old server's sockets and a summary of its data. The old server keeps serving until the
 new one has caught up.
 
@@ -29,17 +29,17 @@ from dray.model import ServiceKey
 from dray.node.dns.sockets import BoundSockets
 
 __all__ = [
-    "Place",
+    "HandoverSocket",
     "Predecessor",
     "Staying",
-    "end_predecessor",
     "find_predecessor",
     "hand_over",
+    "kill_predecessor",
 ]
 
-ANSWER_S: Final = 5.0  # generous: the server answers queries in microseconds
+HANDOVER_TIMEOUT_S: Final = 5.0  # generous: the server answers queries in microseconds
 DESCRIPTORS_MAX: Final = 250  # that Linux sends at once (SCM_MAX_FD is 253)
-KNOWN_BYTES_MAX: Final = 64 * 2**20
+SUMMARY_BYTES_MAX: Final = 64 * 2**20
 _CREDENTIALS: Final = struct.Struct("3i")  # process, user, group
 
 
@@ -81,7 +81,7 @@ class Predecessor:
 # ---- the server's side
 
 
-class Place:
+class HandoverSocket:
     """The Unix socket at which the next daemon finds this server."""
 
     def __init__(self, path: Path) -> None:
@@ -131,7 +131,7 @@ def hand_over(
     clients: Iterable[str],
 ) -> None:
     """Send the sockets and a data summary to the next daemon. Blocks for milliseconds."""
-    connection.settimeout(ANSWER_S)
+    connection.settimeout(HANDOVER_TIMEOUT_S)
     udp, tcp = ([sock.fileno() for sock in sockets] for sockets in (bound.udp, bound.tcp))
     known = {
         "udp": len(udp),
@@ -154,7 +154,7 @@ def find_predecessor(path: Path) -> Predecessor | None:
     would keep the addresses from all others.
     """
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    connection.settimeout(ANSWER_S)
+    connection.settimeout(HANDOVER_TIMEOUT_S)
     predecessor: Predecessor | None = None
     try:
         with _short_socket_path(path) as short:
@@ -170,7 +170,7 @@ def find_predecessor(path: Path) -> Predecessor | None:
     return predecessor
 
 
-def end_predecessor(path: Path) -> None:
+def kill_predecessor(path: Path) -> None:
     """Kill the orphaned server, if there is one. Blocks."""
     predecessor = find_predecessor(path)
     if predecessor is not None:
@@ -189,7 +189,7 @@ def _receive_handover(connection: socket.socket) -> Predecessor | None:
     sockets = [socket.socket(fileno=number) for number in descriptors]
     try:
         with connection.makefile("rb") as file:
-            known: dict[str, Any] = json.loads(file.readline(KNOWN_BYTES_MAX))
+            known: dict[str, Any] = json.loads(file.readline(SUMMARY_BYTES_MAX))
         count = known["udp"]
         services = frozenset(ServiceKey(*pair) for pair in known["services"])
     except (OSError, ValueError):
@@ -208,7 +208,7 @@ def _kill_peer(connection: socket.socket) -> None:
         with contextlib.suppress(ProcessLookupError):
             process = os.pidfd_open(process_id)
             signal.pidfd_send_signal(process, signal.SIGKILL)
-            select.select([process], [], [], ANSWER_S)
+            select.select([process], [], [], HANDOVER_TIMEOUT_S)
             os.close(process)
 
 

@@ -23,12 +23,12 @@ from typing import Final
 from dray.addresses import HostPort
 from dray.clock import Clock, sleep_in_step
 from dray.model import FactView, ServiceKey
-from dray.node.dns.batch import DATAGRAMS_MAX, QUERY_BYTES_MAX, Batch
-from dray.node.dns.core.cache import AnswerCache, Ready
+from dray.node.dns.batch import DATAGRAMS_MAX, QUERY_BYTES_MAX, DatagramBatch
+from dray.node.dns.core.cache import ResponseCache, ResponseTable
 from dray.node.dns.core.config import ServerConfig, ServerCounts
-from dray.node.dns.core.names import below_zone
-from dray.node.dns.core.rate_limit import ClientRates
-from dray.node.dns.core.resolver import Answer, Forward, refusal, resolve
+from dray.node.dns.core.names import strip_zone_suffix
+from dray.node.dns.core.rate_limit import ClientRateLimiter
+from dray.node.dns.core.resolver import Answer, Forward, build_error_response, resolve
 from dray.node.dns.core.wire import (
     TCP_BYTES_MAX,
     Malformed,
@@ -38,8 +38,8 @@ from dray.node.dns.core.wire import (
     limit_bytes,
     parse_query,
 )
-from dray.node.dns.core.zone import NODE_ASKER, Asker, Zone
-from dray.node.dns.forward import Forwarder, Waiter, is_probe
+from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, Zone
+from dray.node.dns.forward import Forwarder, Waiter, is_loop_probe
 from dray.node.dns.sockets import BoundSockets, bind_all
 from dray.node.dns.tcp_framing import receive_message, send_message
 
@@ -48,15 +48,15 @@ __all__ = ["DnsServer", "ServerConfig", "ServerCounts", "pause"]
 TICK_S: Final = 1.0  # lifetime of short-lived cached responses
 TCP_CONNECTIONS_MAX: Final = 256
 TCP_CONNECTIONS_PER_CLIENT_MAX: Final = 16
-TCP_IDLE_S: Final = 10.0
-TCP_REPLY_S: Final = 10.0
-FINISH_S: Final = 5.0  # to drain pending queries; a little above the upstream timeout
-LOOK_AGAIN_S: Final = 0.02
+TCP_IDLE_TIMEOUT_S: Final = 10.0
+TCP_REPLY_TIMEOUT_S: Final = 10.0
+DRAIN_TIMEOUT_S: Final = 5.0  # to drain pending queries; a little above the upstream timeout
+DRAIN_POLL_INTERVAL_S: Final = 0.02
 ACCEPT_PAUSE_S: Final = 0.1  # after running out of file descriptors
-SINGLY_MAX: Final = 3  # datagrams answered one at a time before switching to batches
+UNBATCHED_MAX: Final = 3  # datagrams answered one at a time before switching to batches
 CLIENTS_MAX: Final = 4_096  # addresses of the node's containers
-AHEAD_MAX: Final = 256  # queued prefetches, about 0.1 ms of work each
-NOBODY: Final = Asker("", frozenset())
+PREFETCH_QUEUE_MAX: Final = 256  # queued prefetches, about 0.1 ms of work each
+UNKNOWN_CLIENT: Final = DnsClient("", frozenset())
 """The identity of an unknown address in the node's subnet: it sees no cluster names."""
 
 
@@ -86,19 +86,19 @@ class DnsServer:
         self.zone = Zone(config.zone)
         self.counts = ServerCounts()
         self.forwarder: Forwarder | None = None
-        self._cache = AnswerCache()
-        self._rates = ClientRates(rate_per_s=config.rates[0], burst=config.rates[1])
+        self._cache = ResponseCache()
+        self._rates = ClientRateLimiter(rate_per_s=config.rates[0], burst=config.rates[1])
         self._ranges = [ipaddress.ip_network(text) for text in config.client_ranges if text]
-        self._configured_clients: dict[str, Asker] = {}
-        self._clients: dict[str, Asker] = {}
-        self._tables: dict[str, Ready] = {}
-        self._packed_tables: dict[bytes, Ready] = {}
-        self._batch = Batch.make()
+        self._configured_clients: dict[str, DnsClient] = {}
+        self._clients: dict[str, DnsClient] = {}
+        self._tables: dict[str, ResponseTable] = {}
+        self._packed_tables: dict[bytes, ResponseTable] = {}
+        self._batch = DatagramBatch.make()
         self._is_batching = False  # the last read found enough datagrams for a batch
         self._sockets = BoundSockets()
         self._connections: Counter[str] = Counter()
         self._accepting: list[asyncio.Task[None]] = []
-        self._prefetch_queue: deque[tuple[Asker, bytes]] = deque(maxlen=AHEAD_MAX)
+        self._prefetch_queue: deque[tuple[DnsClient, bytes]] = deque(maxlen=PREFETCH_QUEUE_MAX)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._refresh_clients()
 
@@ -140,7 +140,7 @@ class DnsServer:
         if self._prefetch_queue:
             self._schedule_prefetch(self._loop)
 
-    def set_clients(self, clients: Mapping[str, Asker]) -> None:
+    def set_clients(self, clients: Mapping[str, DnsClient]) -> None:
         """Set the client identity of each address; at most `CLIENTS_MAX`.
 
         These override published endpoints: they are known before a container starts, and include
@@ -190,7 +190,7 @@ class DnsServer:
                 on_ready()
                 while True:
                     await sleep_in_step(self._clock, TICK_S)
-                    self._cache.drop_brief()
+                    self._cache.drop_short_lived()
                     self.zone.refresh_nodes()
         finally:
             self.forwarder = self._loop = None
@@ -211,14 +211,14 @@ class DnsServer:
         for task in self._accepting:
             task.cancel()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(FINISH_S):
-                while self._connections or (self.forwarder and self.forwarder.is_waited_for):
-                    await self._clock.sleep(LOOK_AGAIN_S)
+            async with asyncio.timeout(DRAIN_TIMEOUT_S):
+                while self._connections or (self.forwarder and self.forwarder.has_pending_queries):
+                    await self._clock.sleep(DRAIN_POLL_INTERVAL_S)
 
     def _refresh_clients(self) -> None:
         """Update which client is at which address; drop the answers of clients that are gone."""
-        machine = {address.host: NODE_ASKER for address in self._config.listen}
-        self._clients = {**machine, **self.zone.own_askers(), **self._configured_clients}
+        machine = {address.host: HOST_CLIENT for address in self._config.listen}
+        self._clients = {**machine, **self.zone.local_clients(), **self._configured_clients}
         # By identity: hundreds of containers, few askers, and hashing one is most of the work.
         askers = {id(asker): asker for asker in self._clients.values()}
         self._cache.retain(askers.values())
@@ -230,35 +230,36 @@ class DnsServer:
             if ":" not in address
         }
 
-    def asker_of(self, client: str) -> Asker | None:
+    def identify_client(self, client: str) -> DnsClient | None:
         """Return the client identity of an address, or None if it may not query."""
         asker = self._clients.get(client)
         if asker is not None:
             return asker
         address = ipaddress.ip_address(client.partition("%")[0])
         if address.is_loopback:
-            return NODE_ASKER
-        return NOBODY if any(address in network for network in self._ranges) else None
+            return HOST_CLIENT
+        return UNKNOWN_CLIENT if any(address in network for network in self._ranges) else None
 
     # ---- UDP
 
     def _drain(self, bound: socket.socket) -> None:
         """Answer what has arrived at an IPv4 socket; the path of nearly every query.
 
-        A few datagrams cost less one by one, many by `Batch`: as many as last time are expected.
+        A few datagrams cost less one by one, many by `DatagramBatch`: as many as last time are
+        expected.
         """
         assert self._batch is not None, "it is asked before"
         drain, left = self._batch.drain, DATAGRAMS_MAX
         if not self._is_batching:
-            left -= self._drain_singly(bound, SINGLY_MAX)
-            if left > DATAGRAMS_MAX - SINGLY_MAX:
+            left -= self._drain_singly(bound, UNBATCHED_MAX)
+            if left > DATAGRAMS_MAX - UNBATCHED_MAX:
                 return
         while left > 0:
             received = drain(bound, self._packed_tables, self._answer_udp, self.counts, left)
             left -= received
             if received <= 1:  # a sequential client has not sent its next query yet
                 break
-        self._is_batching = DATAGRAMS_MAX - left >= SINGLY_MAX
+        self._is_batching = DATAGRAMS_MAX - left >= UNBATCHED_MAX
 
     def _drain_singly(self, bound: socket.socket, most: int = DATAGRAMS_MAX) -> int:
         """Answer up to `most` datagrams, each by two calls of the kernel; return how many."""
@@ -324,10 +325,10 @@ class DnsServer:
         try:
             with contextlib.closing(connection), contextlib.suppress(OSError, TimeoutError):
                 while True:
-                    async with asyncio.timeout(TCP_IDLE_S):
+                    async with asyncio.timeout(TCP_IDLE_TIMEOUT_S):
                         data = await receive_message(connection, QUERY_BYTES_MAX)
                     self.counts.received += 1
-                    async with asyncio.timeout(TCP_REPLY_S):
+                    async with asyncio.timeout(TCP_REPLY_TIMEOUT_S):
                         answer = await self._answer_tcp(data, client)
                         if answer is None:
                             return
@@ -367,9 +368,9 @@ class DnsServer:
         if isinstance(query, Malformed):
             self.counts.malformed += 1
             return query.answer if self._rates.allows(client, self._clock.monotonic_s()) else None
-        if is_probe(query.labels) and self.forwarder is not None:
+        if is_loop_probe(query.labels) and self.forwarder is not None:
             self.forwarder.note_probe(query.labels)
-        asker = self.asker_of(client)
+        asker = self.identify_client(client)
         if asker is None:
             self.counts.strangers += 1
             return error_answer(data, RCode.REFUSED)
@@ -387,8 +388,8 @@ class DnsServer:
             result = Answer((known,), result.keys, is_brief=True, is_reusable=query.is_reusable)
         else:
             self.counts.resolved += 1
-            if asker is NOBODY and below_zone(query.labels) is not None:
-                return refusal(query, RCode.SERVFAIL, limit).variants[0]
+            if asker is UNKNOWN_CLIENT and strip_zone_suffix(query.labels) is not None:
+                return build_error_response(query, RCode.SERVFAIL, limit).variants[0]
         if size_bytes_max is None and client in self._tables:
             self._cache.put(asker, data[2:], result)
         return result.variants[0]

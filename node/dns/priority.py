@@ -2,8 +2,8 @@
 
 A query takes microseconds, so on a busy host it should not wait for other processes. Under high
 usage (a query flood) the process drops to normal scheduling with a negative nice value, until usage
-has been low for a while, so that a flood cannot starve the host. `Urgency` decides (pure), and
-`apply` sets the scheduling class.
+has been low for a while, so that a flood cannot starve the host. `PriorityPolicy` decides (pure),
+and `apply` sets the scheduling class.
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ import contextlib
 import os
 from typing import Final
 
-__all__ = ["LOOK_S", "Urgency", "apply"]
+__all__ = ["CPU_CHECK_INTERVAL_S", "PriorityPolicy", "apply"]
 
-LOOK_S: Final = 0.2  # between checks of the CPU usage
-SHARE_MAX: Final = (
+CPU_CHECK_INTERVAL_S: Final = 0.2  # between checks of the CPU usage
+REALTIME_CPU_SHARE_MAX: Final = (
     0.3  # of one processor, the most for the real-time class: 20,000 queries a second
 )
-CALM_S: Final = 3.0  # time below that share before returning to real-time
+COOLDOWN_S: Final = 3.0  # time below that share before returning to real-time
 NICENESS: Final = -10
 
 
-class Urgency:
+class PriorityPolicy:
     """Decides from the processor time used lately whether the process runs in real time."""
 
     def __init__(self) -> None:
@@ -38,12 +38,12 @@ class Urgency:
             passed_s: Time since then, > 0.
         """
         was_urgent = self.is_urgent
-        if used_s > SHARE_MAX * passed_s:
+        if used_s > REALTIME_CPU_SHARE_MAX * passed_s:
             self._calm_s = 0.0
             self.is_urgent = False
         else:
             self._calm_s += passed_s
-            self.is_urgent = was_urgent or self._calm_s >= CALM_S
+            self.is_urgent = was_urgent or self._calm_s >= COOLDOWN_S
         return self.is_urgent is not was_urgent
 
 

@@ -17,13 +17,13 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from dray.errors import Unavailable
-from dray.node.background import outside_unit
 from dray.node.dns.handover import Staying
 from dray.node.dns.sockets import BoundSockets
+from dray.node.systemd_scope import wrap_in_systemd_scope
 
 __all__ = ["server_process"]
 
-ABOUT: Final = "dray: names for containers, also while the node daemon restarts"
+SCOPE_DESCRIPTION: Final = "dray: names for containers, also while the node daemon restarts"
 
 
 @contextlib.asynccontextmanager
@@ -64,7 +64,9 @@ async def server_process(
 
 async def _start_detached(command: tuple[str, ...], passed: tuple[int, ...]) -> None:
     """Start a server that goes into the background, and wait until it has."""
-    outside = await asyncio.to_thread(outside_unit, command, "dray-names", ABOUT)
+    outside = await asyncio.to_thread(
+        wrap_in_systemd_scope, command, "dray-names", SCOPE_DESCRIPTION
+    )
     for candidate in dict.fromkeys((outside, command)):  # in the unit where systemd refuses
         process = await _start(candidate, passed)
         if await process.wait() == 0:

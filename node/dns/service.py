@@ -25,8 +25,8 @@ from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
 from dray.log import Logger
 from dray.model import FactView, Fault, FaultKind, Member, ServiceKey
 from dray.node.dns.core.config import ServerConfig, ServerCounts
-from dray.node.dns.core.feed import Sent, members_of
-from dray.node.dns.core.zone import Asker
+from dray.node.dns.core.feed import DeltaEncoder, members_of
+from dray.node.dns.core.zone import DnsClient
 from dray.node.dns.frames import Kind, frame, read_frame
 from dray.node.dns.handover import Predecessor, Staying, find_predecessor
 from dray.node.dns.process import server_process
@@ -37,19 +37,21 @@ from dray.views import DnsAnswer, DnsQuery
 __all__ = ["NodeDns", "Staying"]
 
 RESOLV_CONF: Final = Path("/etc/resolv.conf")
-MEMBERS_EVERY_S: Final = 1.0  # how old the names of nodes may be
+MEMBERS_INTERVAL_S: Final = 1.0  # how old the names of nodes may be
 FEED_SHARE_MAX: Final = 0.05  # share of time spent sending updates while gossip keeps changing
 FEED_PAUSE_MAX_S: Final = 0.25  # the longest delay that this adds to an update
 SERVICES_AT_ONCE_MAX: Final = 16  # in one message: about 2 ms of the server's time
 CLIENTS_MAX: Final = 4_096  # addresses of the node's containers
 QUESTIONS_MAX: Final = 64  # explanations that are waited for
 READ_BYTES_MAX: Final = 2**20
-WELL_AFTER_S: Final = 10.0  # after this much uptime the restart backoff is reset
-LEARN_MAX_S: Final = 10.0  # to catch up with a predecessor; data still missing is then dropped
+BACKOFF_RESET_AFTER_S: Final = 10.0  # after this much uptime the restart backoff is reset
+CATCH_UP_TIMEOUT_S: Final = (
+    10.0  # to catch up with a predecessor; data still missing is then dropped
+)
 HANDOVER_TIMEOUT_S: Final = 20.0  # a server that cannot start holds up no task for longer
-LEARN_LOOK_S: Final = 0.05
-PAUSE_S: Final = 0.1
-PAUSE_MAX_S: Final = 5.0
+CATCH_UP_POLL_INTERVAL_S: Final = 0.05
+RESTART_BACKOFF_S: Final = 0.1
+RESTART_BACKOFF_MAX_S: Final = 5.0
 
 
 class NodeDns:
@@ -83,7 +85,7 @@ class NodeDns:
         self._staying = staying
         self._predecessor: Predecessor | None = None
         self._no_predecessor = asyncio.Event()
-        self._clients: dict[str, Asker] = {}
+        self._clients: dict[str, DnsClient] = {}
         self._faults: dict[str, Fault] = {}
         self._counts = ServerCounts()
         self._upstreams: list[str] | None = None
@@ -96,7 +98,7 @@ class NodeDns:
 
     # ---- what the agent calls
 
-    def set_clients(self, clients: Mapping[str, Asker]) -> None:
+    def set_clients(self, clients: Mapping[str, DnsClient]) -> None:
         """Set which task has which address, before its container starts.
 
         Other addresses are known from what the node publishes: without links, and only once that
@@ -159,13 +161,15 @@ class NodeDns:
         """
         bound = await self._sockets()
         self._bound = bound
-        pause_s = PAUSE_S
+        pause_s = RESTART_BACKOFF_S
         try:
             while True:
                 began_s = self._clock.monotonic_s()
                 status = await self._run_one(bound)
-                was_stable = self._clock.monotonic_s() - began_s >= WELL_AFTER_S
-                pause_s = PAUSE_S if was_stable else min(2 * pause_s, PAUSE_MAX_S)
+                was_stable = self._clock.monotonic_s() - began_s >= BACKOFF_RESET_AFTER_S
+                pause_s = (
+                    RESTART_BACKOFF_S if was_stable else min(2 * pause_s, RESTART_BACKOFF_MAX_S)
+                )
                 self._log.warning("name server has ended", status=status)
                 await self._clock.sleep(pause_s)
         finally:
@@ -237,7 +241,7 @@ class NodeDns:
         view = self._source.view()
         members = members_of(view)
         writer.write(frame(Kind.MEMBERS, members))
-        sent = Sent()
+        sent = DeltaEncoder()
         await self._send_services(writer, view, sorted(view.services()), sent)
         writer.write(frame(Kind.CLIENTS, self._clients))
         writer.write(frame(Kind.START))
@@ -247,18 +251,18 @@ class NodeDns:
             group.create_task(self._feed_members(writer, members))
 
     async def _wait_until_caught_up(self, before: Predecessor) -> None:
-        """Wait until gossip and the agent know as much as the old server, or for `LEARN_MAX_S`."""
-        ends_at_s = self._clock.monotonic_s() + LEARN_MAX_S
+        """Wait until gossip and the agent know as much as the old server, or until a timeout."""
+        ends_at_s = self._clock.monotonic_s() + CATCH_UP_TIMEOUT_S
         services = set(before.services)
         while self._clock.monotonic_s() < ends_at_s:
             view = self._source.view()
             services = {service for service in services if not view.endpoints(service)}
             if not services and before.clients <= self._clients.keys():
                 return
-            await self._clock.sleep(LEARN_LOOK_S)
+            await self._clock.sleep(CATCH_UP_POLL_INTERVAL_S)
 
     async def _feed_services(
-        self, writer: asyncio.StreamWriter, view: FactView, sent: Sent
+        self, writer: asyncio.StreamWriter, view: FactView, sent: DeltaEncoder
     ) -> None:
         while True:
             newer = await self._source.wait_view(view.sequence)
@@ -274,7 +278,7 @@ class NodeDns:
         writer: asyncio.StreamWriter,
         view: FactView,
         services: list[ServiceKey],
-        sent: Sent,
+        sent: DeltaEncoder,
     ) -> None:
         """Send some services as they are now."""
         for at in range(0, len(services), SERVICES_AT_ONCE_MAX):
@@ -287,7 +291,7 @@ class NodeDns:
 
     async def _feed_members(self, writer: asyncio.StreamWriter, sent: tuple[Member, ...]) -> None:
         while True:
-            await sleep_in_step(self._clock, MEMBERS_EVERY_S)
+            await sleep_in_step(self._clock, MEMBERS_INTERVAL_S)
             members = members_of(self._source.view())
             if members != sent:
                 writer.write(frame(Kind.MEMBERS, members))

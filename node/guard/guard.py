@@ -16,19 +16,19 @@ from typing import Final
 from dray.errors import Unavailable
 from dray.model import SlotKey
 from dray.names import TaskId
-from dray.node.agent.disk.atomic_files import make_folder, read_file, write_file
-from dray.node.background import outside_unit
+from dray.node.agent.disk.atomic_files import make_directory, read_file, write_file
 from dray.node.guard import process
 from dray.node.resources.proc_files import read_boot_id
+from dray.node.systemd_scope import wrap_in_systemd_scope
 
-__all__ = ["Guard", "Guarded"]
+__all__ = ["Guard", "GuardedTask"]
 
-ABOUT: Final = "dray: ends singletons in time, also while the node daemon is away"
-START_WITHIN_S: Final = 10.0
+SCOPE_DESCRIPTION: Final = "dray: ends singletons in time, also while the node daemon is away"
+START_TIMEOUT_S: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
-class Guarded:
+class GuardedTask:
     """A singleton task on this node, with its lease deadline.
 
     Attributes:
@@ -53,7 +53,7 @@ class Guard:
         """Keep the deadline file in a directory, which should be on tmpfs."""
         self._directory = folder
 
-    def read(self) -> tuple[Guarded, ...]:
+    def read(self) -> tuple[GuardedTask, ...]:
         """Return the tasks that the previous daemon wrote during this host boot.
 
         Raises:
@@ -67,7 +67,7 @@ class Guard:
             if content["boot_id"] != read_boot_id():
                 return ()
             return tuple(
-                Guarded(
+                GuardedTask(
                     TaskId(entry["task_id"]),
                     SlotKey(*entry["slot"]),
                     entry["until_s"],
@@ -79,7 +79,7 @@ class Guard:
         except (ValueError, LookupError, TypeError):  # cut short by a power failure
             return ()
 
-    def write(self, tasks: Iterable[Guarded]) -> None:
+    def write(self, tasks: Iterable[GuardedTask]) -> None:
         """Replace the guarded tasks and ensure that the process runs; without tasks it exits.
 
         Raises:
@@ -99,7 +99,7 @@ class Guard:
         if not entries:
             path.unlink(missing_ok=True)
             return
-        make_folder(self._directory)
+        make_directory(self._directory)
         data = json.dumps({"boot_id": read_boot_id(), "tasks": entries}).encode()
         write_file(path, data, is_lasting=False)
         if not self.is_there():
@@ -119,10 +119,12 @@ class Guard:
 
     def _start(self) -> None:
         command = (sys.executable, "-I", "-S", process.__file__, str(self._directory))
-        for candidate in dict.fromkeys((outside_unit(command, "dray-guard", ABOUT), command)):
+        for candidate in dict.fromkeys(
+            (wrap_in_systemd_scope(command, "dray-guard", SCOPE_DESCRIPTION), command)
+        ):
             with contextlib.suppress(OSError, subprocess.SubprocessError):
                 subprocess.run(
-                    candidate, check=True, stdin=subprocess.DEVNULL, timeout=START_WITHIN_S
+                    candidate, check=True, stdin=subprocess.DEVNULL, timeout=START_TIMEOUT_S
                 )
                 return
         raise Unavailable("the guard of singletons does not start", retryable=True)

@@ -2,8 +2,8 @@
 
 Only `guard` starts it, as `python -I -S process.py DIRECTORY`. The daemon writes each container's
 deadline into the directory; this process reads it twice a second and checks the kernel's clock. A
-container gets its stop signal `STOP_S` before the deadline, and all its processes are killed at the
-deadline. One that starts late, because Docker was slow, is killed as soon as it is seen.
+container gets its stop signal `STOP_GRACE_S` before the deadline, and all its processes are killed
+at the deadline. One that starts late, because Docker was slow, is killed as soon as it is seen.
 
 It needs neither Docker nor the daemon, finds processes by control group, and imports nothing from
 dray, so an upgrade does not affect a running one. It exits when the file is gone or all deadlines
@@ -22,18 +22,18 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-__all__ = ["FILE", "LOCK", "STOP_S", "end", "look", "main"]
+__all__ = ["FILE", "LOCK", "STOP_GRACE_S", "end", "find_due_signals", "main"]
 
 FILE: Final = "guarded.json"
 LOCK: Final = "lock"
-STOP_S: Final = 2.0  # grace period for a clean exit
-LOOK_EVERY_S: Final = 0.5
-STAY_S: Final = 60.0  # after the last lease expires: no container starts that late
-AGAIN_S: Final = 0.05  # after a signal: a process may have forked meanwhile
+STOP_GRACE_S: Final = 2.0  # grace period for a clean exit
+POLL_INTERVAL_S: Final = 0.5
+LINGER_S: Final = 60.0  # after the last lease expires: no container starts that late
+RECHECK_INTERVAL_S: Final = 0.05  # after a signal: a process may have forked meanwhile
 KILL: Final = signal.SIGKILL.value
 
 
-def look(
+def find_due_signals(
     containers: Mapping[str, tuple[float, int]], told: set[str], now_s: float
 ) -> tuple[dict[str, int], float]:
     """Return the signals that are due, by container, and the time of the next check.
@@ -44,13 +44,13 @@ def look(
         now_s: The time, on CLOCK_BOOTTIME like all times here.
     """
     due: dict[str, int] = {}
-    next_s = now_s + LOOK_EVERY_S
+    next_s = now_s + POLL_INTERVAL_S
     for container_id, (until_s, stop_signal) in containers.items():
         if now_s >= until_s:
             due[container_id] = KILL
-        elif now_s < until_s - STOP_S:
+        elif now_s < until_s - STOP_GRACE_S:
             told.discard(container_id)
-            next_s = min(next_s, until_s - STOP_S)
+            next_s = min(next_s, until_s - STOP_GRACE_S)
         else:
             next_s = min(next_s, until_s)
             if container_id not in told:
@@ -104,7 +104,7 @@ def _read(path: str) -> dict[str, tuple[float, int]] | None:
             tasks: list[dict[str, Any]] = json.load(file)["tasks"]
     except FileNotFoundError:
         return None
-    if all(task["until_s"] + STAY_S < _clock_s() for task in tasks):
+    if all(task["until_s"] + LINGER_S < _clock_s() for task in tasks):
         return None
     return {
         task["container_id"]: (task["until_s"], task["stop_signal"])
@@ -117,9 +117,11 @@ def _watch(path: str) -> None:
     """Enforce the deadlines for as long as the file has current ones."""
     signalled: set[str] = set()
     while (containers := _read(path)) is not None:
-        due, next_s = look(containers, signalled, _clock_s())
+        due, next_s = find_due_signals(containers, signalled, _clock_s())
         has_ended = [end(container_id, number) for container_id, number in due.items()]
-        time.sleep(AGAIN_S if any(has_ended) else max(next_s - _clock_s(), AGAIN_S))
+        time.sleep(
+            RECHECK_INTERVAL_S if any(has_ended) else max(next_s - _clock_s(), RECHECK_INTERVAL_S)
+        )
 
 
 def _daemonize() -> None:

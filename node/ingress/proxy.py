@@ -24,9 +24,9 @@ from dray.node_messages import IngressConfig
 
 __all__ = ["Proxy"]
 
-AGAIN_S: Final = 1.0
-ANSWER_WITHIN_S: Final = 30.0  # thousands of routes and certificates take a while
-ANSWER_BYTES_MAX: Final = 4_096
+RETRY_INTERVAL_S: Final = 1.0
+LOAD_TIMEOUT_S: Final = 30.0  # thousands of routes and certificates take a while
+RESPONSE_BYTES_MAX: Final = 4_096
 
 
 class Proxy:
@@ -82,7 +82,7 @@ class Proxy:
             if refusal and refusal != last_logged:
                 last_logged = refusal
                 self._log.warning("the proxy does not take its routes", error=refusal)
-            await self._clock.sleep(AGAIN_S)
+            await self._clock.sleep(RETRY_INTERVAL_S)
             self._changed.set()
 
     def _config(self, ingress: IngressConfig, *, keeps_streams: bool = False) -> bytes:
@@ -131,7 +131,7 @@ class Proxy:
             with the file, and is asked again in case it has just read the one before.
         """
         try:
-            async with asyncio.timeout(ANSWER_WITHIN_S):
+            async with asyncio.timeout(LOAD_TIMEOUT_S):
                 socket = str(self._file.with_name(SOCKET))
                 reader, writer = await asyncio.open_unix_connection(socket)
                 try:
@@ -141,7 +141,7 @@ class Proxy:
                     )
                     writer.write(head.encode() + data)
                     await writer.drain()
-                    response = await reader.read(ANSWER_BYTES_MAX)
+                    response = await reader.read(RESPONSE_BYTES_MAX)
                 finally:
                     writer.close()
         except (FileNotFoundError, ConnectionRefusedError):

@@ -16,8 +16,8 @@ from dray.node.ingress.core.requests import RequestCounter
 
 __all__ = ["ProxyRequests"]
 
-EVERY_S: Final = 1.0
-PIECE_BYTES: Final = 262_144
+READ_INTERVAL_S: Final = 1.0
+READ_CHUNK_BYTES: Final = 262_144
 
 
 class ProxyRequests:
@@ -47,7 +47,7 @@ class ProxyRequests:
         await asyncio.to_thread(self.skip)
         try:
             while True:
-                await sleep_in_step(self._clock, EVERY_S)
+                await sleep_in_step(self._clock, READ_INTERVAL_S)
                 await asyncio.to_thread(self.read)
         finally:
             self.close()
@@ -69,7 +69,7 @@ class ProxyRequests:
         self._read_rest()
 
     def _read_rest(self) -> None:
-        while self._file is not None and (data := self._file.read(PIECE_BYTES)):
+        while self._file is not None and (data := self._file.read(READ_CHUNK_BYTES)):
             self._counter.take(data, self._task_of)
 
     def _is_current(self) -> bool:

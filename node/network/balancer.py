@@ -30,7 +30,7 @@ from dray.node.network.core.attachments import AttachedTask
 from dray.node.network.core.ipam import gateway
 from dray.node.network.core.table.isolation import local_entries
 from dray.node.network.core.table.load_balancing import (
-    HeldPort,
+    NodePort,
     flow_addresses,
     host_entries,
     membership_entries,
@@ -48,8 +48,8 @@ __all__ = ["Balancer"]
 
 # A conntrack scan takes 10 ms to seconds and blocks writes meanwhile. So after each scan, removed
 # endpoints are batched for a while: well below the minimum quarantine of an address.
-SEARCH_SHARE_MAX: Final = 0.02
-SEARCH_PAUSE_MAX_S: Final = 1.0
+CONNTRACK_TIME_SHARE_MAX: Final = 0.02
+CONNTRACK_DELAY_MAX_S: Final = 1.0
 _PEERS: Final = "peers"
 _WATCHED: Final = "watched"
 _PREVIOUS: Final = "~previous"  # sorts after all other owners, which are served first
@@ -139,7 +139,7 @@ class Balancer:
         return self._table.layout.gateway
 
     @property
-    def search_at_s(self) -> float:
+    def conntrack_scan_at_s(self) -> float:
         """When a `write` is due to close connections (monotonic); infinite if there are none."""
         return self._next_scan_at_s if self._addresses_to_flush else math.inf
 
@@ -170,7 +170,7 @@ class Balancer:
         entries |= {Entry("held", address): "" for address, is_held in watched.items() if is_held}
         self._table.put(_WATCHED, entries)
 
-    def try_ports_again(self) -> None:
+    def retry_port_claims(self) -> None:
         """Retry claiming ports that other programs were using; not written yet."""
         self._claims.bind_freed()
         self._changed |= self._refused_ports.keys()
@@ -211,7 +211,7 @@ class Balancer:
     def write(self) -> None:
         """Write the changes, then close the connections to removed endpoints.
 
-        If a conntrack scan ran recently, closing is deferred to a write at `search_at_s`.
+        If a conntrack scan ran recently, closing is deferred to a write at `conntrack_scan_at_s`.
 
         Raises:
             DrayError: The table was not written; retry.
@@ -245,7 +245,7 @@ class Balancer:
         if not self._addresses_to_flush:
             self._flow_problem = ""
         try:
-            if self._clock.monotonic_s() >= self.search_at_s:
+            if self._clock.monotonic_s() >= self.conntrack_scan_at_s:
                 self._end_flows()
             if self._new_udp_ports:
                 self._firewall.end_datagram_flows(self._new_udp_ports)
@@ -255,12 +255,14 @@ class Balancer:
 
     def _end_flows(self) -> None:
         begin_s = self._clock.monotonic_s()
-        self._next_scan_at_s = begin_s + SEARCH_PAUSE_MAX_S  # if it fails
+        self._next_scan_at_s = begin_s + CONNTRACK_DELAY_MAX_S  # if it fails
         self._firewall.end_flows(self._addresses_to_flush)
         self._addresses_to_flush.clear()
         self._flow_problem = ""
         end_s = self._clock.monotonic_s()
-        self._next_scan_at_s = end_s + min(SEARCH_PAUSE_MAX_S, (end_s - begin_s) / SEARCH_SHARE_MAX)
+        self._next_scan_at_s = end_s + min(
+            CONNTRACK_DELAY_MAX_S, (end_s - begin_s) / CONNTRACK_TIME_SHARE_MAX
+        )
 
     def _sync(self) -> None:
         """Make the entries of everything that changed since the last write."""
@@ -292,7 +294,7 @@ class Balancer:
         name = f"{key.project}/{key.service}"
         layout = self._table.layout
         entries: Entries = {}
-        ports: tuple[HeldPort, ...] = ()
+        ports: tuple[NodePort, ...] = ()
         if facts is None:
             self._backend_orders.pop(key, None)
             self._claims.keep_only(name, ())
@@ -315,7 +317,7 @@ class Balancer:
         key: ServiceKey,
         views: Sequence[EndpointView],
         facts: ServiceFacts,
-        ports: Iterable[HeldPort],
+        ports: Iterable[NodePort],
         entries: Entries,
     ) -> Entries:
         """Return a service's entries while the previous table is served as well.
@@ -338,7 +340,7 @@ class Balancer:
 
     def _ready_host_ports(
         self, key: ServiceKey, views: Sequence[EndpointView]
-    ) -> list[tuple[HeldPort, str]]:
+    ) -> list[tuple[NodePort, str]]:
         """Return the ports in host mode of this node's ready tasks, with their addresses."""
         holders = {
             task_id: task
@@ -360,8 +362,8 @@ class Balancer:
         ]
 
     def _claim_ports(
-        self, key: ServiceKey, name: str, ports: tuple[HeldPort, ...], *, takes_over: bool
-    ) -> tuple[HeldPort, ...]:
+        self, key: ServiceKey, name: str, ports: tuple[NodePort, ...], *, takes_over: bool
+    ) -> tuple[NodePort, ...]:
         """Claim a service's ports; return those that were free, the others become problems."""
         claims = {port: Claim(port.protocol, port.host_ip, port.number) for port in ports}
         self._claims.keep_only(name, claims.values())
@@ -391,7 +393,7 @@ class Balancer:
         return bool(views) and all(standing(view)[0] >= Standing.LOST for view in views)
 
     def _note_flows(
-        self, key: ServiceKey, views: Sequence[EndpointView], served: tuple[HeldPort, ...]
+        self, key: ServiceKey, views: Sequence[EndpointView], served: tuple[NodePort, ...]
     ) -> None:
         """Note whose connections have to end, and which UDP ports are new."""
         flows = flow_addresses(views, self._table.layout)

@@ -19,7 +19,7 @@ from dray.node.runtime.docker.core.errors import one_line
 
 __all__ = ["OPEN_OPTION", "EngineNetworks"]
 
-ANSWER_TIMEOUT_S: Final = 20.0
+RESPONSE_TIMEOUT_S: Final = 20.0
 _BRIDGE: Final = "com.docker.network.bridge.name"
 _MASQUERADE: Final = "com.docker.network.bridge.enable_ip_masquerade"
 _MTU: Final = "com.docker.network.driver.mtu"
@@ -36,7 +36,7 @@ class EngineNetworks:
 
     def __init__(self, socket_path: Path) -> None:
         """Create the client without connecting."""
-        self._client = EngineClient(socket_path, answer_timeout_s=ANSWER_TIMEOUT_S)
+        self._client = EngineClient(socket_path, answer_timeout_s=RESPONSE_TIMEOUT_S)
 
     async def find(self) -> DockerNetwork | None:
         """Return dray's network, or None if the engine has none.
@@ -125,7 +125,7 @@ class EngineNetworks:
             if error.status != 404:
                 raise _make_engine_error("remove", error) from error
 
-    async def container_ends(self) -> frozenset[int]:
+    async def list_veth_indexes(self) -> frozenset[int]:
         """Return the interface indexes of the host side of the containers' veth pairs.
 
         This costs a call for every container, so it is for repairs only.

@@ -8,7 +8,7 @@ from dray.model import PublishedPort, PublishMode, ServiceKey
 from dray.names import TaskId
 from dray.node.interfaces import AttachRefused
 from dray.node.network.core.attachments import AttachedTask
-from dray.node.network.core.table.load_balancing import PROTOCOLS, HeldPort
+from dray.node.network.core.table.load_balancing import PROTOCOLS, NodePort
 from dray.node.network.linux.port_claims import Claim, Claims
 
 __all__ = ["HostPorts"]
@@ -26,7 +26,7 @@ class HostPorts:
         service: ServiceKey,
         ports: Iterable[PublishedPort],
         tasks: Mapping[TaskId, AttachedTask],
-    ) -> tuple[HeldPort, ...] | AttachRefused:
+    ) -> tuple[NodePort, ...] | AttachRefused:
         """Claim the ports of a new task of a service: all of them, or none.
 
         Args:
@@ -34,7 +34,7 @@ class HostPorts:
             ports: Its ports; those in ingress mode are ignored.
             tasks: The attached tasks.
         """
-        held: list[HeldPort] = []
+        held: list[NodePort] = []
         for port in ports:
             if port.mode is not PublishMode.HOST:
                 continue
@@ -45,7 +45,7 @@ class HostPorts:
             held.append(taken)
         return tuple(held)
 
-    def _take_one(self, port: PublishedPort, owner: str) -> HeldPort | AttachRefused:
+    def _take_one(self, port: PublishedPort, owner: str) -> NodePort | AttachRefused:
         protocol = PROTOCOLS.get(port.protocol)
         if protocol is None or ":" in port.host_ip:
             what = f"{port.protocol.name} ports" if protocol is None else "IPv6 addresses"
@@ -60,9 +60,9 @@ class HostPorts:
             problem = f"no port of {port.published}-{port.published_end}/{protocol} is free"
         if number is None:
             return AttachRefused(f"{problem}: publish another one, or free it", retryable=True)
-        return HeldPort(protocol, port.host_ip, number, port.target)
+        return NodePort(protocol, port.host_ip, number, port.target)
 
-    def take_again(self, task: AttachedTask) -> None:
+    def reclaim_ports(self, task: AttachedTask) -> None:
         """Reclaim a running task's ports after a restart; they stay published if that fails."""
         for port in task.ports:
             self._claims.take(Claim(port.protocol, port.host_ip, port.number), _owner(task.service))

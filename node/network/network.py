@@ -1,6 +1,6 @@
 """Connects this host to the overlay network, and repairs its configuration when it drifts.
 
-`MachineNetwork` implements `NodeNetwork`. The pure `plan` computes the repairs, `linux` and the
+`OverlayNetwork` implements `NodeNetwork`. The pure `plan` computes the repairs, `linux` and the
 Docker Engine apply them, `TaskAddresses` attaches tasks, and `TableWriter` maintains the nftables
 table. It has two loops: `keep` reconciles the host, and `follow` applies gossip updates.
 """
@@ -32,24 +32,24 @@ from dray.names import TaskId
 from dray.node.interfaces import Attached, AttachRefused, Discovery, NetworkConfig, NetworkPeer
 from dray.node.network.balancer import Balancer
 from dray.node.network.core.check_interval import CheckInterval
-from dray.node.network.core.loose_links import LOOSE_S
-from dray.node.network.core.observed import Observed, strays, unbridged_links
+from dray.node.network.core.observed import ObservedNetwork, strays, unbridged_links
 from dray.node.network.core.plan import (
     Plan,
     StepKind,
     docker_network,
-    machine_routes,
     peer_steps,
     plan,
+    to_host_routes,
 )
 from dray.node.network.core.table.handover import HANDOVER_MAX_S
+from dray.node.network.core.unbridged_links import BRIDGE_JOIN_TIMEOUT_S
 from dray.node.network.docker_network import EngineNetworks
 from dray.node.network.faults import NetworkFaults
 from dray.node.network.linux import kernel
 from dray.node.network.linux.container_sockets import is_listening, open_connections
 from dray.node.network.linux.firewalld import trust_tunnel
-from dray.node.network.linux.former_bpf import detach_former_bpf
-from dray.node.network.linux.kernel_events import NetworkChanges
+from dray.node.network.linux.kernel_events import NetworkWatcher
+from dray.node.network.linux.legacy_bpf import detach_former_bpf
 from dray.node.network.linux.port_claims import Claims
 from dray.node.network.peer_paths import PeerPaths
 from dray.node.network.table_writer import TableWriter
@@ -57,14 +57,14 @@ from dray.node.network.task_addresses import ResolvConf, TaskAddresses
 from dray.node.network.worker import Worker
 from dray.node.runtime.interface import ContainerNetwork
 
-__all__ = ["CHECK_PERIOD_S", "MachineNetwork", "ResolvConf"]
+__all__ = ["CHECK_PERIOD_S", "OverlayNetwork", "ResolvConf"]
 
 CHECK_PERIOD_S: Final = 30.0  # between checks of the host while nothing changes
 PASSES_MAX: Final = 4  # check-and-repair passes; a later one sees the earlier ones' results
 LOGGED_MAX: Final = 32  # repairs of one pass that are logged
 
 
-class MachineNetwork:
+class OverlayNetwork:
     """The host's part of the overlay network; see `dray.node.interfaces.NodeNetwork`."""
 
     def __init__(
@@ -134,7 +134,7 @@ class MachineNetwork:
         else:
             await self._host_worker.run(detach_former_bpf)
             existing = await self._table.existing()
-            self._addresses.claim_ports_again()
+            self._addresses.reclaim_host_ports()
             await self._table.start(config, self._addresses.tasks, existing)
         self._config = config
 
@@ -149,7 +149,7 @@ class MachineNetwork:
         if steps is None:
             return False
         try:
-            await self._host_worker.run(kernel.carry_out, steps, "")
+            await self._host_worker.run(kernel.apply_steps, steps, "")
         except CommandFailed:
             return False  # something has changed the machine since the last check
         await self._table.write()
@@ -180,10 +180,10 @@ class MachineNetwork:
         await self._table.write()
 
     async def _apply_plan(
-        self, config: NetworkConfig, repair_plan: Plan, observed: Observed
+        self, config: NetworkConfig, repair_plan: Plan, observed: ObservedNetwork
     ) -> None:
         # First: an engine with the nftables backend wants a machine that forwards packets.
-        await self._host_worker.run(kernel.carry_out, repair_plan.steps, observed.forward_chain)
+        await self._host_worker.run(kernel.apply_steps, repair_plan.steps, observed.forward_chain)
         for step in repair_plan.steps:
             if step.kind is StepKind.REMOVE_DOCKER_NETWORK:
                 await self._engine.remove()
@@ -192,7 +192,7 @@ class MachineNetwork:
         if any(step.kind is StepKind.TABLE for step in repair_plan.steps):
             await self._table.rebuild()
 
-    async def _observe(self) -> Observed:
+    async def _observe(self) -> ObservedNetwork:
         """Read the state of the kernel, the table and the engine."""
         observed = await self._host_worker.run(kernel.observe)
         observed = replace(observed, is_table_whole=await self._table.is_whole())
@@ -214,7 +214,7 @@ class MachineNetwork:
         observed = replace(observed, docker_chains=chains, opens_networks=opens)
         return replace(observed, docker_network=network, strays=loose)
 
-    async def _find_container_veths(self, observed: Observed) -> Collection[int]:
+    async def _find_container_veths(self, observed: ObservedNetwork) -> Collection[int]:
         """Return the containers' host interface indexes, if some interface stays unbridged.
 
         The query is expensive, and every starting container is briefly unbridged, so it waits
@@ -222,10 +222,10 @@ class MachineNetwork:
         """
         loose = unbridged_links(observed.links)
         if loose:
-            await self._clock.sleep(LOOSE_S)
-            self._waited_s += LOOSE_S
+            await self._clock.sleep(BRIDGE_JOIN_TIMEOUT_S)
+            self._waited_s += BRIDGE_JOIN_TIMEOUT_S
             if await self._host_worker.run(kernel.are_still_unbridged, loose):
-                return await self._engine.container_ends()
+                return await self._engine.list_veth_indexes()
         return ()
 
     async def diagnose(self) -> Plan:
@@ -247,9 +247,9 @@ class MachineNetwork:
     async def keep(self) -> None:
         """Check and repair whenever the machine's network changes, and periodically; forever."""
         interval = CheckInterval()
-        with NetworkChanges(self._table.is_own_change) as changes:
+        with NetworkWatcher(self._table.is_own_change) as changes:
             while True:
-                is_calm = not changes.are_there
+                is_calm = not changes.has_changes
                 await changes.wait(self._next_check_s())
                 begin_s, repairs = self._clock.monotonic_s() - self._waited_s, self._repairs
                 if self._config is not None:
@@ -276,7 +276,7 @@ class MachineNetwork:
         with contextlib.suppress(DrayError):
             await self.ensure(config)
         with contextlib.suppress(DrayError):
-            await self._table.write(Balancer.try_ports_again)
+            await self._table.write(Balancer.retry_port_claims)
         await self._configure_firewalld()
         if self._clock.monotonic_s() >= self._paths.test_at_s:
             with contextlib.suppress(DrayError):
@@ -329,7 +329,7 @@ class MachineNetwork:
             attachment.ipv4_address for attachment in template.networks if attachment.ipv4_address
         ]
         if static:
-            routes = machine_routes(await self._host_worker.run(kernel.routes))
+            routes = to_host_routes(await self._host_worker.run(kernel.routes))
             if taken := static_conflicts(static, routes):
                 return AttachRefused("; ".join(taken))
         return await self._addresses.attach(task, template, parts, ports)

@@ -13,17 +13,17 @@ from typing import Final
 
 from dray.node.interfaces import NetworkPeer
 from dray.node.network.core.ipam import gateway
-from dray.node.network.core.observed import Observed
+from dray.node.network.core.observed import ObservedNetwork
 from dray.node.network.core.steps import ENCAPSULATION_BYTES
 from dray.node.network.core.table.ruleset import TUNNEL
-from dray.node.network.linux.ping import SIZE_MIN, passing_sizes
+from dray.node.network.linux.ping import SIZE_MIN, probe_path_mtus
 from dray.ports import TUNNEL_PORT
 
 __all__ = ["PeerPaths", "path_mtu_problem", "reduced_mtus"]
 
 TEST_PERIOD_S: Final = 30.0
-TEST_AGAIN_S: Final = 5.0  # after a peer did not answer
-FIRST_TEST_S: Final = 5.0  # peers often start together
+RETRY_INTERVAL_S: Final = 5.0  # after a peer did not answer
+FIRST_TEST_DELAY_S: Final = 5.0  # peers often start together
 
 
 class PeerPaths:
@@ -39,11 +39,11 @@ class PeerPaths:
         """Path MTUs below the tunnel's, by the peers' subnets; see `plan`."""
         self.unreachable: tuple[str, ...] = ()
         """A sentence for every peer that did not answer in two tests in a row."""
-        self.test_at_s = now_s + FIRST_TEST_S
+        self.test_at_s = now_s + FIRST_TEST_DELAY_S
         self._tunnel_mtu = 0  # 0: not known yet
         self._silent: tuple[str, ...] = ()
 
-    def learn(self, observed: Observed) -> None:
+    def learn(self, observed: ObservedNetwork) -> None:
         """Adopt the tunnel's MTU, and the path MTUs that a previous daemon set."""
         if TUNNEL not in observed.links:
             return
@@ -73,7 +73,7 @@ class PeerPaths:
         silent = tuple(_describe_unreachable(peer) for peer, size in sizes.items() if not size)
         self.unreachable = tuple(problem for problem in silent if problem in self._silent)
         self._silent = silent
-        self.test_at_s = now_s + (TEST_AGAIN_S if silent else TEST_PERIOD_S)
+        self.test_at_s = now_s + (RETRY_INTERVAL_S if silent else TEST_PERIOD_S)
         measured = {peer.subnet: size for peer, size in sizes.items() if size >= SIZE_MIN}
         known = {**self.mtus, **measured}
         self.mtus = {subnet: size for subnet, size in known.items() if size < self._tunnel_mtu}
@@ -91,11 +91,11 @@ class PeerPaths:
         if not self._tunnel_mtu:
             return {}
         by_address = {gateway(peer.subnet): peer for peer in peers}
-        sizes = await passing_sizes(by_address, self._tunnel_mtu)
+        sizes = await probe_path_mtus(by_address, self._tunnel_mtu)
         return {by_address[address]: size for address, size in sizes.items()}
 
 
-def reduced_mtus(observed: Observed) -> dict[str, int]:
+def reduced_mtus(observed: ObservedNetwork) -> dict[str, int]:
     """Return the path MTUs that the machine's routes have, by the peers' subnets."""
     routes = [route for route in observed.routes if route.device == TUNNEL and route.mtu]
     return {route.destination: route.mtu for route in routes}

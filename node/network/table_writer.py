@@ -169,7 +169,7 @@ class TableWriter:
         """Return a newer view; None: a write is due before there is one."""
         due_at_s = min(
             math.inf if self._handover is None else self._handover.ends_s,
-            math.inf if self._balancer is None else self._balancer.search_at_s,
+            math.inf if self._balancer is None else self._balancer.conntrack_scan_at_s,
         )
         if due_at_s == math.inf:
             return await discovery.wait_view(sequence)

@@ -11,15 +11,15 @@ from dray.clock import Clock
 from dray.errors import DrayError
 from dray.model import ProjectParts, PublishedPort, TaskAssignment, TaskTemplate
 from dray.names import DOCKER_NETWORK, TaskId
-from dray.node.agent.disk.atomic_files import make_folder, read_file, write_file
+from dray.node.agent.disk.atomic_files import make_directory, read_file, write_file
 from dray.node.interfaces import Attached, AttachRefused
 from dray.node.network.coalesced_run import CoalescedRun
 from dray.node.network.core.attachments import (
     AttachedTask,
     Attachments,
-    adopted,
+    adopt_address,
     pack,
-    released,
+    release_address,
     unpack,
 )
 from dray.node.network.core.ipam import NoAddress, allocate, gateway
@@ -82,13 +82,13 @@ class TaskAddresses:
         """Switch to a subnet, loading the allocations that a previous daemon saved for it."""
         attachments = await self._worker.run(self._read_file, subnet)
         for task_id, address in self._adopted_early.items():
-            attachments = adopted(attachments, task_id, address)
+            attachments = adopt_address(attachments, task_id, address)
         self._attachments, self._adopted_early = attachments, {}
 
-    def claim_ports_again(self) -> None:
+    def reclaim_host_ports(self) -> None:
         """Claim the host-mode ports of all tasks, after a start of the daemon."""
         for task in self.tasks.values():
-            self._host_ports.take_again(task)
+            self._host_ports.reclaim_ports(task)
 
     async def attach(
         self,
@@ -138,7 +138,7 @@ class TaskAddresses:
             self._adopted_early[task_id] = address
             return
         before = self._attachments
-        self._attachments = adopted(before, task_id, address)
+        self._attachments = adopt_address(before, task_id, address)
         if self._attachments is before:
             return
         tasks = self._attachments.tasks
@@ -153,7 +153,7 @@ class TaskAddresses:
         if self._attachments is None or task_id not in self._attachments.pool.held:
             return
         task = self._attachments.tasks.get(task_id)
-        self._attachments = released(self._attachments, task_id, self._clock.unix_s())
+        self._attachments = release_address(self._attachments, task_id, self._clock.unix_s())
         if task is not None and task.ports:
             self._host_ports.keep(task.service, self._attachments.tasks)
         with contextlib.suppress(FileNotFoundError):
@@ -172,7 +172,7 @@ class TaskAddresses:
         content = self._resolv_conf(task, template, gateway(self.subnet)).encode()
 
         def write() -> None:
-            make_folder(path.parent, 0o755)
+            make_directory(path.parent, 0o755)
             # Readable by any user in the container; not synced, as it is recreated after a crash.
             write_file(path, content, 0o644, is_lasting=False)
 
@@ -180,7 +180,7 @@ class TaskAddresses:
         return str(path)
 
     def _read_file(self, subnet: str) -> Attachments:
-        make_folder(self._directory)
+        make_directory(self._directory)
         return unpack(read_file(self._directory / "addresses.json"), subnet)
 
     async def _write_file(self) -> None:

@@ -18,44 +18,44 @@ from dray.names import TaskId
 from dray.node.agent.faults import Faults
 from dray.node.network.linux.container_sockets import listening_ports
 from dray.node.resources.core.capacity import (
-    MachineReading,
+    HostReading,
     capacity_of,
     disk_faults,
     reserve_of,
     usage_of,
 )
 from dray.node.resources.core.port_schedule import PortSchedule
-from dray.node.resources.core.usage_history import RecentUsage, Used
+from dray.node.resources.core.usage_history import RecentUsage, UsageSample
 from dray.node.resources.gpus import GpuReading, GpuSource
 from dray.node.resources.proc_files import (
     ProcessGroup,
     TaskReading,
     containerd_folder,
-    find_group,
+    find_cgroup,
     read_boot_id,
     read_disk,
-    read_machine,
+    read_host_counters,
     read_task,
 )
 from dray.node.runtime.interface import EngineInfo, Runtime
 
-__all__ = ["LATE_S", "MEASURE_EVERY_S", "MachineMonitor"]
+__all__ = ["LAG_THRESHOLD_S", "MEASURE_EVERY_S", "HostMonitor"]
 
 PORTS_MAX: Final = 64  # listening ports reported of one task
 _HEADER_BYTES: Final = 78  # of a packet without data: Ethernet, IPv4, TCP with usual options
 MEASURE_EVERY_S: Final = 5.0
 ENGINE_EVERY_S: Final = 5.0
 PING_TIMEOUT_S: Final = 5.0  # a ping takes no lock of the engine: only a hung one is so slow
-DESCRIBED_EVERY_S: Final = 30.0  # the engine starts other programs to describe itself
+ENGINE_INFO_INTERVAL_S: Final = 30.0  # the engine starts other programs to describe itself
 GPUS_EVERY_S: Final = 300.0  # a GPU that has failed disappears from the list
-LATE_EVERY_S: Final = 1.0
-LATE_S: Final = 1.0  # how late the event loop may run before it is a fault
-LATE_CLEAR_S: Final = 60.0
-CACHED_FOR_S: Final = 30.0  # the process id of a running container does not change
+LAG_CHECK_INTERVAL_S: Final = 1.0
+LAG_THRESHOLD_S: Final = 1.0  # how late the event loop may run before it is a fault
+LAG_FAULT_TTL_S: Final = 60.0
+INSPECT_CACHE_TTL_S: Final = 30.0  # the process id of a running container does not change
 _ROUND_BYTES: Final = 256 * 1024
 
 
-class MachineMonitor:
+class HostMonitor:
     """Periodically measures the host, its tasks and its Docker Engine."""
 
     def __init__(
@@ -100,7 +100,7 @@ class MachineMonitor:
         self._log = log
         self._slots = slots
         self.recent = RecentUsage()
-        self._reading: MachineReading | None = None
+        self._reading: HostReading | None = None
         self._usage = NodeUsage()
         self._groups: dict[str, ProcessGroup] = {}
         self._readings: dict[TaskId, tuple[str, TaskReading]] = {}
@@ -131,7 +131,7 @@ class MachineMonitor:
         """Measure the host once."""
         self.boot_id = self.boot_id or await asyncio.to_thread(read_boot_id)
         data = self.engine.data_root if self.engine is not None else ""
-        reading = await asyncio.to_thread(read_machine, data, self._clock.monotonic_s())
+        reading = await asyncio.to_thread(read_host_counters, data, self._clock.monotonic_s())
         self._usage = usage_of(self._reading, reading)
         self._reading = reading
         directories = [str(self._data_directory)]
@@ -174,7 +174,7 @@ class MachineMonitor:
         await self._measure_ports(at_s)
         self._replied &= self._groups.keys()
         usages, readings = [], {}
-        slots, used = self._slots(), dict[SlotKey, Used]()
+        slots, used = self._slots(), dict[SlotKey, UsageSample]()
         for task_id in sorted(measured):
             reading, container_id = measured[task_id], known[task_id][0]
             if reading is None:
@@ -198,7 +198,7 @@ class MachineMonitor:
                 used[slot] = now if other is None else now.with_(other)  # an update may run two
         self._readings = readings
         self._task_usages = tuple(usages)
-        machine = Used(self._usage.cpu_millis, self._usage.memory_bytes)
+        machine = UsageSample(self._usage.cpu_millis, self._usage.memory_bytes)
         self.recent.note(at_s, machine, used)
 
     async def _measure_ports(self, now_s: float) -> None:
@@ -211,16 +211,16 @@ class MachineMonitor:
 
     async def _find_group(self, container_id: str) -> ProcessGroup | None:
         try:
-            container = await self._runtime.inspect(container_id, seen_within_s=CACHED_FOR_S)
+            container = await self._runtime.inspect(container_id, seen_within_s=INSPECT_CACHE_TTL_S)
         except (Unavailable, DeadlineExceeded, PeerMisbehaved):
             return None
         if container is None or not container.pid:
             return None
-        return await asyncio.to_thread(find_group, container.pid)
+        return await asyncio.to_thread(find_cgroup, container.pid)
 
     # ---- engine, GPUs and event loop -------------------------------------------------------------
 
-    async def look_at_engine(self) -> None:
+    async def refresh_engine_info(self) -> None:
         """Read the engine's description once, and report a fault if it is unreachable."""
         before = self.engine
         try:
@@ -239,7 +239,7 @@ class MachineMonitor:
             )
         self._faults.tell("engine", faults)
 
-    async def glance_at_gpus(self) -> None:
+    async def scan_gpus_quickly(self) -> None:
         """Read the GPUs quickly, without running `nvidia-smi`."""
         if self._gpu_source is not None:
             self._gpus = await self._gpu_source.glance()
@@ -258,8 +258,8 @@ class MachineMonitor:
         described_at_s = -math.inf
         while True:
             now_s = self._clock.monotonic_s()
-            if await self._ping_engine() and now_s - described_at_s >= DESCRIBED_EVERY_S:
-                await self.look_at_engine()
+            if await self._ping_engine() and now_s - described_at_s >= ENGINE_INFO_INTERVAL_S:
+                await self.refresh_engine_info()
                 described_at_s = now_s
             is_down = any(fault.kind is FaultKind.DOCKER_AWAY for fault in self._faults.all())
             if is_down:
@@ -287,11 +287,11 @@ class MachineMonitor:
         clear_at_s = 0.0
         while True:
             before_s = self._clock.monotonic_s()
-            await self._clock.sleep(LATE_EVERY_S)
+            await self._clock.sleep(LAG_CHECK_INTERVAL_S)
             now_s = self._clock.monotonic_s()
-            late_s = now_s - before_s - LATE_EVERY_S
-            if late_s > LATE_S:
-                clear_at_s = now_s + LATE_CLEAR_S
+            late_s = now_s - before_s - LAG_CHECK_INTERVAL_S
+            if late_s > LAG_THRESHOLD_S:
+                clear_at_s = now_s + LAG_FAULT_TTL_S
                 text = f"the daemon's event loop was {late_s:.1f} s late: the machine is overloaded"
                 self._faults.tell("lateness", {FaultKind.DAEMON_LATE: text})
             elif now_s >= clear_at_s:
@@ -317,14 +317,16 @@ def _has_replied(before: TaskReading, now: TaskReading) -> bool:
     return now.connections > before.connections and has_sent_data
 
 
-def _make_sample(usage: TaskUsage, before: TaskReading | None, now: TaskReading) -> Used:
+def _make_sample(usage: TaskUsage, before: TaskReading | None, now: TaskReading) -> UsageSample:
     """Return the use of a task with its traffic a second."""
     received = sent = 0
     if before is not None and now.at_s > before.at_s:
         passed_s = now.at_s - before.at_s
         received = round(max(0, now.network_rx_bytes - before.network_rx_bytes) / passed_s)
         sent = round(max(0, now.network_tx_bytes - before.network_tx_bytes) / passed_s)
-    return Used(usage.cpu_millis, usage.memory_bytes, received, sent, usage.connections_millis)
+    return UsageSample(
+        usage.cpu_millis, usage.memory_bytes, received, sent, usage.connections_millis
+    )
 
 
 def _task_usage(task_id: TaskId, before: TaskReading | None, now: TaskReading) -> TaskUsage:

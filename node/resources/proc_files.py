@@ -10,17 +10,17 @@ from pathlib import Path
 from typing import Final
 
 from dray.etcd_disk import is_etcd_disk_full
-from dray.node.resources.core.capacity import DiskReading, MachineReading
+from dray.node.resources.core.capacity import DiskReading, HostReading
 from dray.node.resources.core.mounts import network_mounts
 
 __all__ = [
     "ProcessGroup",
     "TaskReading",
     "containerd_folder",
-    "find_group",
+    "find_cgroup",
     "read_boot_id",
     "read_disk",
-    "read_machine",
+    "read_host_counters",
     "read_task",
 ]
 
@@ -34,7 +34,7 @@ _NANOSECONDS: Final = 1_000_000_000
 _TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 
 
-def read_machine(engine_data: str, at_s: float) -> MachineReading:
+def read_host_counters(engine_data: str, at_s: float) -> HostReading:
     """Read the machine. Blocks for about a millisecond.
 
     Args:
@@ -45,7 +45,7 @@ def read_machine(engine_data: str, at_s: float) -> MachineReading:
     total, available = (_parse_kib(memory.get(name, "")) for name in ("MemTotal", "MemAvailable"))
     times = [int(word) for word in _read_text("/proc/stat").partition("\n")[0].split()[1:9]]
     user, nice, system, _idle, _io_wait, irq, soft_irq, steal = times  # `user` includes guests
-    return MachineReading(
+    return HostReading(
         at_s=at_s,
         cpus=os.cpu_count() or 1,
         cpu_busy_s=(user + nice + system + irq + soft_irq + steal) / _TICKS_PER_S,
@@ -144,7 +144,7 @@ class TaskReading:
     network_tx_packets: int = 0
 
 
-def find_group(pid: int) -> ProcessGroup | None:
+def find_cgroup(pid: int) -> ProcessGroup | None:
     """Return the cgroup files of a container's main process; None: it has ended."""
     directories: dict[str, Path] = {}
     for line in _read_text(f"/proc/{pid}/cgroup").splitlines():

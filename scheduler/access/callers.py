@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from dray.access.authority import SignedBy, authority_ids, signed_by
+from dray.access.authority import VerifiedCertificate, authority_ids, verify_issuer
 from dray.access.identity import Identity, IdentityKind
 from dray.docker_sockets import access_of
 from dray.errors import PermissionDenied
@@ -33,7 +33,7 @@ class Callers:
         """
         self._snapshot = snapshot
         self._has_authority = has_authority
-        self._verified: dict[bytes, tuple[SignedBy, bytes]] = {}
+        self._verified: dict[bytes, tuple[VerifiedCertificate, bytes]] = {}
 
     @property
     def has_authority(self) -> bool:
@@ -144,7 +144,9 @@ class Callers:
         user = snapshot.users.get(record.by) if record.by else User("", Role.VIEWER)
         return Caller(identity, user, access)
 
-    def _verify_certificate(self, context: Any, snapshot: Snapshot) -> tuple[SignedBy, bytes]:
+    def _verify_certificate(
+        self, context: Any, snapshot: Snapshot
+    ) -> tuple[VerifiedCertificate, bytes]:
         """Verify a caller's certificate; return its contents and the signer's certificate."""
         presented: bytes = context.auth_context()["x509_pem_cert"][0]
         authority = snapshot.authority
@@ -153,7 +155,7 @@ class Callers:
         known = self._verified.get(presented)
         if known is not None and known[1] in trusted:
             return known
-        signed = signed_by(presented, trusted)
+        signed = verify_issuer(presented, trusted)
         if signed is None:
             raise PermissionDenied(
                 "the authority of this certificate is no longer trusted",

@@ -7,19 +7,25 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dray.access.authority import CERTIFICATE_S, SERVER_RENEWED_S, Authority, key_pem, new_key
+from dray.access.authority import (
+    CERTIFICATE_VALIDITY_S,
+    SERVER_RENEWAL_INTERVAL_S,
+    Authority,
+    key_pem,
+    new_key,
+)
+from dray.access.ca_rotation import CaBundle, endorsements
 from dray.access.identity import SERVER_NAME, Identity, IdentityKind
-from dray.access.lineage import Lineage, endorsements
 from dray.clock import Clock
 from dray.errors import FailedPrecondition, Unavailable
 from dray.names import SchedulerId
-from dray.scheduler.access.core.authorities import in_use
+from dray.scheduler.access.core.ca_rotation import active_cas
 from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.store.core.records import AuthorityRecord, SigningKey, TokenRecord
 from dray.scheduler.store.mirror import Mirror
 from dray.tls import Tls
 
-__all__ = ["Certificates", "opened", "resealed", "sealed"]
+__all__ = ["Certificates", "decrypt_ca", "encrypt_ca", "reencrypt_cas"]
 
 _POLL_INTERVAL_S: Final = 0.25  # delay until a new token is accepted
 _IDLE_POLL_INTERVAL_S: Final = 1.0  # delay until an expiry is noticed
@@ -27,14 +33,14 @@ _CLOCK_SKEW_MAX_S: Final = 60.0  # smaller corrections of the clock are ignored
 _RENEWAL_FRACTION: Final = 1 / 3  # of the validity of the scheduler's certificate
 
 
-def sealed(authority: Authority, sealer: Sealer, now_unix_s: float) -> SigningKey:
+def encrypt_ca(authority: Authority, sealer: Sealer, now_unix_s: float) -> SigningKey:
     """Return a CA in its stored form, with the private key encrypted."""
     private = key_pem(authority.key)
     content, number = sealer.seal_bytes(private, authority.pem)
     return SigningKey(authority.pem, content, number, now_unix_s)
 
 
-def opened(key: SigningKey, sealer: Sealer) -> Authority:
+def decrypt_ca(key: SigningKey, sealer: Sealer) -> Authority:
     """Decrypt a stored CA.
 
     Raises:
@@ -45,7 +51,7 @@ def opened(key: SigningKey, sealer: Sealer) -> Authority:
     return Authority.from_pem(key.certificate, private)
 
 
-def resealed(record: AuthorityRecord, sealer: Sealer) -> AuthorityRecord:
+def reencrypt_cas(record: AuthorityRecord, sealer: Sealer) -> AuthorityRecord:
     """Re-encrypt the private keys of all CAs with the current secrets key.
 
     Raises:
@@ -53,7 +59,7 @@ def resealed(record: AuthorityRecord, sealer: Sealer) -> AuthorityRecord:
     """
 
     def anew(key: SigningKey) -> SigningKey:
-        return sealed(opened(key, sealer), sealer, key.created_unix_s)
+        return encrypt_ca(decrypt_ca(key, sealer), sealer, key.created_unix_s)
 
     return AuthorityRecord(tuple(map(anew, record.cluster)), tuple(map(anew, record.store)))
 
@@ -92,7 +98,7 @@ class Certificates:
         sealer: Sealer,
         now_unix_s: Callable[[], float],
         record: AuthorityRecord,
-        life_s: float = CERTIFICATE_S,
+        life_s: float = CERTIFICATE_VALIDITY_S,
     ) -> None:
         """Issue the scheduler's certificate.
 
@@ -126,7 +132,7 @@ class Certificates:
         """Apply changed CAs and tokens, and renew the scheduler's certificate when it is due."""
         now_unix_s, current = self._now_unix_s(), self._own
         record = record or current.record
-        is_other = record != current.record or in_use(record, now_unix_s) != current.in_use
+        is_other = record != current.record or active_cas(record, now_unix_s) != current.in_use
         # A certificate from before the clock was set back may not be valid yet.
         is_current = current.made_unix_s - _CLOCK_SKEW_MAX_S <= now_unix_s < current.renew_unix_s
         if is_other or not is_current:
@@ -171,7 +177,7 @@ class Certificates:
         """Whether the cluster uses managed etcd."""
         return bool(self._own.record.store)
 
-    def store_authority(self) -> Lineage:
+    def store_authority(self) -> CaBundle:
         """Return etcd's current CA, whose key only managers hold, and its predecessors.
 
         Raises:
@@ -182,13 +188,13 @@ class Certificates:
                 "in this cluster, etcd is not managed by dray",
                 hint="join as a worker, and set up etcd and the scheduler like the existing ones",
             )
-        cas = [opened(key, self._sealer) for key in self._own.record.store]
-        return Lineage.of(cas, self._now_unix_s())
+        cas = [decrypt_ca(key, self._sealer) for key in self._own.record.store]
+        return CaBundle.of(cas, self._now_unix_s())
 
     def _issue_own_certificate(self, record: AuthorityRecord) -> _SchedulerCertificate:
         now_unix_s = self._now_unix_s()
-        active_keys = in_use(record, now_unix_s)
-        authorities = [opened(stored, self._sealer) for stored in active_keys]
+        active_keys = active_cas(record, now_unix_s)
+        authorities = [decrypt_ca(stored, self._sealer) for stored in active_keys]
         key = new_key()
         identity = Identity(IdentityKind.SCHEDULER, self._scheduler_id)
         certificate = authorities[0].certify(
@@ -202,5 +208,5 @@ class Certificates:
             endorsements(authorities, now_unix_s),
             key_pem(key),
             now_unix_s,
-            now_unix_s + min(SERVER_RENEWED_S, self._validity_s * _RENEWAL_FRACTION),
+            now_unix_s + min(SERVER_RENEWAL_INTERVAL_S, self._validity_s * _RENEWAL_FRACTION),
         )

@@ -13,7 +13,7 @@ from dray.errors import DrayError, Unavailable
 from dray.log import Logger
 from dray.model import StoreRevision
 from dray.names import SchedulerId
-from dray.scheduler.access.core.secrets_keys import keys_of
+from dray.scheduler.access.core.secrets_keys import resolve_keys
 from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import SEALING
@@ -77,7 +77,7 @@ class SecretsKeys:
             await mirror.rest(seen, clock, _POLL_INTERVAL_S, wait_max_s)
 
     def _load_keys(self, record: SealingRecord) -> None:
-        keys = keys_of(record, self._sealer.keys)
+        keys = resolve_keys(record, self._sealer.keys)
         if keys != self._sealer.keys:
             self._sealer.take(keys)
 

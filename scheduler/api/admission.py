@@ -8,18 +8,18 @@ import dataclasses
 from cryptography import x509
 
 from dray.access.authority import PublicKey, key_pem
+from dray.access.ca_rotation import cross_signed_chain
 from dray.access.identity import Identity, IdentityKind
-from dray.access.lineage import endorsements_of
 from dray.access.token import token_id_of
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
 from dray.errors import DrayError, InvalidRequest, PermissionDenied
 from dray.names import ID_BYTES, id_text
 from dray.scheduler.access.certificates import Certificates
-from dray.scheduler.api.context import Answer, Environment, States
+from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.writes.core.cluster import access
-from dray.scheduler.api.writes.core.draft import Call, Draft
-from dray.scheduler.api.writes.handlers import Writes
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.scheduler.api.writes.handlers import WriteHandlers
 from dray.scheduler.store.core.records import TokenRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
@@ -42,13 +42,15 @@ _PEM_BYTES_MAX = 4_096
 class Admission:
     """One scheduler's handlers of the membership RPCs."""
 
-    def __init__(self, environment: Environment, states: States, writes: Writes) -> None:
+    def __init__(
+        self, environment: ApiEnvironment, states: StateProvider, writes: WriteHandlers
+    ) -> None:
         """Store the dependencies; all changes go through `writes`."""
         self._environment = environment
         self._states = states
         self._writes = writes
 
-    async def join(self, request: cluster_pb2.JoinRequest) -> Answer:
+    async def join(self, request: cluster_pb2.JoinRequest) -> HandlerResult:
         """Redeem a join token: issue a certificate to a node or a user."""
         certificates = self._environment.issuer()
         snapshot = self._environment.mirror.snapshot
@@ -61,7 +63,7 @@ class Admission:
         token = record.token
         identity, name = _identity_of(token, request)
         if identity.kind is IdentityKind.NODE:
-            access.check_node(snapshot, identity.name, name)
+            access.check_node_name(snapshot, identity.name, name)
         reply = JoinResponse(
             certificate=certificates.sign(request.certificate_request, identity),
             authorities=certificates.trusted,
@@ -70,7 +72,7 @@ class Admission:
             now_unix_s=self._environment.clock.unix_s(),
         )
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             used = access.use_token(snapshot, token.token_id, reply, call)
             if identity.kind is not IdentityKind.NODE:
                 return used
@@ -85,7 +87,9 @@ class Admission:
             result, reply=dataclasses.replace(result.reply, manager_keys=keys)
         )
 
-    async def renew_certificate(self, request: cluster_pb2.RenewCertificateRequest) -> Answer:
+    async def renew_certificate(
+        self, request: cluster_pb2.RenewCertificateRequest
+    ) -> HandlerResult:
         """Issue a new certificate to the calling node or user."""
         certificates = self._environment.issuer()
         caller = Identity.parse(request.header.caller)
@@ -102,11 +106,11 @@ class Admission:
         )
         if caller.kind is IdentityKind.USER:
             with contextlib.suppress(DrayError):  # the timestamp is only informational
-                note = access.certified(state.snapshot, caller.name, state.now_unix_s)
+                note = access.certificate_issued_txn(state.snapshot, caller.name, state.now_unix_s)
                 await self._environment.store.commit(note)
-        return Answer(reply, state)
+        return HandlerResult(reply, state)
 
-    async def create_token(self, request: cluster_pb2.CreateTokenRequest) -> Answer:
+    async def create_token(self, request: cluster_pb2.CreateTokenRequest) -> HandlerResult:
         """Register a join token for nodes or a user."""
         certificates = self._environment.issuer()
         caller = Identity.parse(request.header.caller)
@@ -119,13 +123,13 @@ class Admission:
         ttl_s = request.ttl_s if request.HasField("ttl_s") else None
         uses_max = request.uses_max if request.HasField("uses_max") else None
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             signing = certificates.authority.pem
             return access.add_token(snapshot, record, signing, call, ttl_s=ttl_s, uses_max=uses_max)
 
         return await self._writes.carry_out(request, draft)
 
-    async def list_tokens(self, _: cluster_pb2.ListTokensRequest) -> Answer:
+    async def list_tokens(self, _: cluster_pb2.ListTokensRequest) -> HandlerResult:
         """List the join tokens that are still valid."""
         state = self._states.current()
         now_unix_s = self._environment.clock.unix_s()
@@ -135,29 +139,29 @@ class Admission:
             if record.token.admits(now_unix_s)
         ]
         tokens.sort(key=lambda token: -token.created_unix_s)
-        return Answer(ListTokensResponse(tokens=tuple(tokens)), state)
+        return HandlerResult(ListTokensResponse(tokens=tuple(tokens)), state)
 
-    async def remove_token(self, request: cluster_pb2.RemoveTokenRequest) -> Answer:
+    async def remove_token(self, request: cluster_pb2.RemoveTokenRequest) -> HandlerResult:
         """Revoke a join token immediately."""
 
-        def draft(snapshot: Snapshot, _: Call) -> Draft:
+        def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
             return access.remove_token(snapshot, request.token_id)
 
         return await self._writes.carry_out(request, draft)
 
-    async def set_user(self, request: cluster_pb2.SetUserRequest) -> Answer:
+    async def set_user(self, request: cluster_pb2.SetUserRequest) -> HandlerResult:
         """Add a user, or change a user's role and projects."""
         self._environment.issuer()
         if not request.HasField("user"):
             raise InvalidRequest("user is missing", context={"field": "user"})
         wanted = from_proto(request.user, User, name="user")
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return access.set_user(snapshot, wanted, call)
 
         return await self._writes.carry_out(request, draft)
 
-    async def list_users(self, request: cluster_pb2.ListUsersRequest) -> Answer:
+    async def list_users(self, request: cluster_pb2.ListUsersRequest) -> HandlerResult:
         """List the users by name; callers who are not admins see only themselves."""
         state = self._states.current()
         users = tuple(user for _, user in sorted(state.snapshot.users.items()))
@@ -167,12 +171,12 @@ class Admission:
             own_records = tuple(user for user in users if user.name == name)
             is_admin = any(user.role is Role.ADMIN for user in own_records)
             users = users if is_admin else own_records
-        return Answer(ListUsersResponse(users=users), state)
+        return HandlerResult(ListUsersResponse(users=users), state)
 
-    async def remove_user(self, request: cluster_pb2.RemoveUserRequest) -> Answer:
+    async def remove_user(self, request: cluster_pb2.RemoveUserRequest) -> HandlerResult:
         """Remove a user, whose certificates are refused from then on."""
 
-        def draft(snapshot: Snapshot, _: Call) -> Draft:
+        def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
             return access.remove_user(snapshot, request.user)
 
         return await self._writes.carry_out(request, draft)
@@ -197,7 +201,7 @@ class Admission:
             lineage.pem,
             key_pem(lineage.authority.key),
             self._environment.store_urls,
-            endorsements_of(lineage.authority, etcd_chain) if etcd_chain else b"",
+            cross_signed_chain(lineage.authority, etcd_chain) if etcd_chain else b"",
         )
 
 

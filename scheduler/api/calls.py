@@ -40,20 +40,28 @@ from dray.errors import (
 )
 from dray.log import CanonicalLine, canonical_line
 from dray.names import ID_BYTES, id_bytes, id_text
-from dray.scheduler.access.core.permissions import Caller, check
+from dray.scheduler.access.core.permissions import Caller, authorize
 from dray.scheduler.api.context import (
-    Answer,
-    Environment,
-    States,
+    ApiEnvironment,
+    HandlerResult,
+    StateProvider,
     response_header,
 )
 from dray.scheduler.api.core.etcd_servers import etcd_disk_text
 from dray.scheduler.api.core.interfaces import LeaderInfo
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["FORWARD_S", "Calls", "ChannelMaker", "Unary", "abort", "forward", "leader_error"]
+__all__ = [
+    "FORWARD_TIMEOUT_S",
+    "ChannelFactory",
+    "RpcMiddleware",
+    "UnaryRpc",
+    "abort",
+    "forward",
+    "leader_error",
+]
 
-FORWARD_S: Final = 3.0  # a new leader is elected within the lease TTL of 5 s
+FORWARD_TIMEOUT_S: Final = 3.0  # a new leader is elected within the lease TTL of 5 s
 _METHOD_PREFIX: Final = "/dray.api.v1.ClusterService/"
 _CHANNELS_MAX: Final = 16  # to former leaders; then all are closed
 _STORE_UNAVAILABLE_ERRORS: Final = (
@@ -75,12 +83,12 @@ _PROJECT_PATHS: Final = (  # where requests name their project
     ("target", "target", "project"),
 )
 
-ChannelMaker = Callable[[HostPort], grpc.aio.Channel]
+ChannelFactory = Callable[[HostPort], grpc.aio.Channel]
 """Opens a channel to another scheduler, with this one's certificates."""
 
 
 @dataclass(frozen=True, slots=True)
-class Unary:
+class UnaryRpc:
     """A unary RPC.
 
     Attributes:
@@ -92,16 +100,18 @@ class Unary:
     """
 
     method: str
-    answer: Callable[[Any], Awaitable[Answer]]
+    answer: Callable[[Any], Awaitable[HandlerResult]]
     is_observed: bool = False
     needs_leader: bool = False
-    forward_s: float = FORWARD_S
+    forward_s: float = FORWARD_TIMEOUT_S
 
 
-class Calls:
+class RpcMiddleware:
     """Checks, logs and forwards the RPCs of one scheduler, and maps their errors."""
 
-    def __init__(self, environment: Environment, states: States, channel_to: ChannelMaker) -> None:
+    def __init__(
+        self, environment: ApiEnvironment, states: StateProvider, channel_to: ChannelFactory
+    ) -> None:
         """Serve in `environment`; open channels to other schedulers by `channel_to`."""
         self._environment = environment
         self._states = states
@@ -119,12 +129,12 @@ class Calls:
         for channel in channels:
             await channel.close()
 
-    async def unary(self, call: Unary, request: Any, context: Any) -> Message:
+    async def unary(self, call: UnaryRpc, request: Any, context: Any) -> Message:
         """Handle a unary call, or abort it with an `ErrorDetail`."""
         environment, is_forwarding = self._environment, False
         try:
             with self.line(call.method, request, context):
-                leader = environment.leader_elsewhere()
+                leader = environment.remote_leader()
                 if call.needs_leader and leader is None and not environment.leads:
                     raise NotLeader("there is no leader to ask", hint="try again in a moment")
                 wants_leader = call.is_observed or call.needs_leader or _is_dry_run(request)
@@ -140,7 +150,7 @@ class Calls:
         except DrayError as error:
             is_local_failure = not is_forwarding and not environment.leads
             if (
-                environment.runs_store
+                environment.has_managed_etcd
                 and is_local_failure
                 and isinstance(error, (*_STORE_UNAVAILABLE_ERRORS, NotLeader))
             ):
@@ -148,10 +158,10 @@ class Calls:
             if isinstance(error, _STORE_UNAVAILABLE_ERRORS):
                 full = await asyncio.to_thread(environment.full_etcd_disk)
                 if full:
-                    error.hint = etcd_disk_text(full, is_own=environment.runs_store)
+                    error.hint = etcd_disk_text(full, is_own=environment.has_managed_etcd)
             await abort(context, error)
 
-    def message(self, method: str, answer: Answer) -> Message:
+    def message(self, method: str, answer: HandlerResult) -> Message:
         """Return the reply to a call, with its header."""
         header = response_header(
             self._environment,
@@ -189,12 +199,12 @@ class Calls:
             header = request.header
             _check_header(environment.mirror.snapshot, header.cluster_id, header.version)
             node = getattr(request, "node", "")
-            check(caller, method, project_of(request), node if isinstance(node, str) else "")
+            authorize(caller, method, project_of(request), node if isinstance(node, str) else "")
             yield line
 
     # --- the leader ---
 
-    async def _forward(self, call: Unary, request: Any, leader: LeaderInfo) -> Message | None:
+    async def _forward(self, call: UnaryRpc, request: Any, leader: LeaderInfo) -> Message | None:
         """Return the leader's reply; None: it does not answer, and the call can do without it.
 
         Raises:
@@ -219,7 +229,7 @@ class Calls:
         Raises:
             DrayError: No other scheduler leads, or the leader refused or did not respond.
         """
-        leader = leader or self._environment.leader_elsewhere()
+        leader = leader or self._environment.remote_leader()
         if leader is None:
             raise NotLeader("there is no leader to ask", hint="try again in a moment")
         reply_type: type[Message] = getattr(cluster_pb2, f"{method}Response")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from dray.model import ContentKind, ProjectSpec, StoreRevision
-from dray.scheduler.api.context import Environment
-from dray.scheduler.api.writes.core.rules.contents import Known
+from dray.scheduler.api.context import ApiEnvironment
+from dray.scheduler.api.writes.core.rules.contents import StoredContents
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import Kind, content_key, prefix_of
 from dray.scheduler.store.core.records import ContentRecord
@@ -18,11 +18,11 @@ __all__ = ["Contents"]
 class Contents:
     """Reads and stores project configs, secrets and credentials, decrypting on read."""
 
-    def __init__(self, environment: Environment) -> None:
+    def __init__(self, environment: ApiEnvironment) -> None:
         """Use the environment's store, and its sealer to decrypt secrets."""
         self._environment = environment
 
-    async def known(self, spec: ProjectSpec) -> Known:
+    async def known(self, spec: ProjectSpec) -> StoredContents:
         """Read a project's contents, and those of other projects that it declares `external`."""
         snapshot = self._environment.mirror.snapshot
         record = snapshot.projects.get(spec.name)

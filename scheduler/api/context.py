@@ -23,7 +23,7 @@ from dray.scheduler.store.interface import Store, StoreStatus
 from dray.scheduler.store.mirror import Mirror
 from dray.views import ResponseHeader
 
-__all__ = ["WARNINGS_MAX", "Answer", "Environment", "States", "response_header"]
+__all__ = ["WARNINGS_MAX", "ApiEnvironment", "HandlerResult", "StateProvider", "response_header"]
 
 WARNINGS_MAX: Final = 100
 _NODES_PER_YIELD: Final = 20  # of 330 tasks each: 10 ms
@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Environment:
+class ApiEnvironment:
     """The dependencies of the API handlers.
 
     Attributes:
@@ -84,7 +84,7 @@ class Environment:
         return await (self.current_status or self.store.status)()
 
     @property
-    def runs_store(self) -> bool:
+    def has_managed_etcd(self) -> bool:
         """Whether etcd is managed by dray, with one server on each manager."""
         return self.remove_member is not None
 
@@ -109,14 +109,14 @@ class Environment:
             )
         return self.certificates
 
-    def leader_elsewhere(self) -> LeaderInfo | None:
+    def remote_leader(self) -> LeaderInfo | None:
         """Return the leader if it is another scheduler, else None."""
         leader = self.leadership.leader()
         return None if leader is None or leader.scheduler_id == self.scheduler_id else leader
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class HandlerResult:
     """The result of an RPC handler.
 
     Attributes:
@@ -130,10 +130,10 @@ class Answer:
     warnings: tuple[str, ...] = ()
 
 
-class States:
+class StateProvider:
     """Builds the `State` for a call, reusing the task index between calls."""
 
-    def __init__(self, environment: Environment) -> None:
+    def __init__(self, environment: ApiEnvironment) -> None:
         """Start without an index."""
         self._environment = environment
         self._index = TaskIndex()  # states share it: it is replaced, never updated
@@ -191,7 +191,7 @@ class States:
 
 
 def response_header(
-    environment: Environment,
+    environment: ApiEnvironment,
     snapshot: Snapshot,
     *,
     is_observed: bool,

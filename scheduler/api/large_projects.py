@@ -1,7 +1,7 @@
 """Handles the streaming RPCs that apply and return projects too large for one gRPC message.
 
-They are applied by `Writes.apply`, like all others. Only one is received at a time, so that they
-cannot exhaust the scheduler's memory.
+They are applied by `WriteHandlers.apply`, like all others. Only one is received at a time, so that
+they cannot exhaust the scheduler's memory.
 """
 
 from __future__ import annotations
@@ -24,19 +24,19 @@ from dray.convert.wire import (
 )
 from dray.errors import DeadlineExceeded, DrayError, InvalidRequest, ResourceExhausted
 from dray.model import ProjectSpec, ServiceSpec
-from dray.scheduler.api.calls import Calls, abort
-from dray.scheduler.api.context import Answer, Environment, States
+from dray.scheduler.api.calls import RpcMiddleware, abort
+from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_project, project_spec, services_of
-from dray.scheduler.api.reads.handlers import Reads
-from dray.scheduler.api.streams.relayed import first_of, heard_out
-from dray.scheduler.api.writes.commit import Intent
-from dray.scheduler.api.writes.handlers import Writes, request_id_of
+from dray.scheduler.api.reads.handlers import ReadHandlers
+from dray.scheduler.api.streams.relayed import drain_requests, read_opening_message
+from dray.scheduler.api.writes.commit import WriteIntent
+from dray.scheduler.api.writes.handlers import WriteHandlers, request_id_of
 from dray.scheduler.store.core.shared_environments import environment_bytes, environment_of
 from dray.views import GetProjectResponse
 
-__all__ = ["LargeProjects", "parts_of"]
+__all__ = ["LargeProjects", "split_message"]
 
-TAKEN_WITHIN_S: Final = 300.0  # per project; other uploads wait meanwhile
+UPLOAD_TIMEOUT_S: Final = 300.0  # per project; other uploads wait meanwhile
 _SERVICES_PER_YIELD: Final = 50  # services encoded between yields to the event loop
 M = TypeVar("M", bound=Message)
 
@@ -45,7 +45,12 @@ class LargeProjects:
     """One scheduler's handlers of the RPCs that stream a project in parts."""
 
     def __init__(
-        self, environment: Environment, states: States, calls: Calls, reads: Reads, writes: Writes
+        self,
+        environment: ApiEnvironment,
+        states: StateProvider,
+        calls: RpcMiddleware,
+        reads: ReadHandlers,
+        writes: WriteHandlers,
     ) -> None:
         """Store the dependencies; `reads` serves projects that fit in one message."""
         self._environment = environment
@@ -58,10 +63,10 @@ class LargeProjects:
     async def apply(self, requests: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
         """Apply a project that arrives in parts, or preview the result."""
         try:
-            first = (await first_of(requests, "open")).open
+            first = (await read_opening_message(requests, "open")).open
             with self._calls.line("ApplyLargeProject", first, context):
                 header = first.header
-                leader = self._environment.leader_elsewhere()
+                leader = self._environment.remote_leader()
                 if first.write.dry_run and leader is not None and not header.forwarded_by:
                     opened = cluster_pb2.ApplyLargeProjectRequest(open=self._calls.forwarded(first))
                     method = "ApplyLargeProject"
@@ -69,26 +74,28 @@ class LargeProjects:
                         yield reply
                     return
                 async with self._upload_lock:
-                    async with asyncio.timeout(TAKEN_WITHIN_S):
+                    async with asyncio.timeout(UPLOAD_TIMEOUT_S):
                         spec, digest = await _receive_project(first, requests)
                     await self._states.prepare()
-                    intent = Intent(request_id_of(first.write), "ApplyProject", digest)
+                    intent = WriteIntent(request_id_of(first.write), "ApplyProject", digest)
                     answer = await self._writes.apply(first, spec, intent)
                 response: Any = self._calls.message("ApplyProject", answer)
-            for part in parts_of(response):
+            for part in split_message(response):
                 yield cluster_pb2.ApplyLargeProjectResponse(part=part)
         except TimeoutError:
-            message = f"the project did not arrive within {TAKEN_WITHIN_S:g} s; nothing was changed"
+            message = (
+                f"the project did not arrive within {UPLOAD_TIMEOUT_S:g} s; nothing was changed"
+            )
             await abort(context, DeadlineExceeded(message))
         except DrayError as error:
-            await heard_out(requests, context)
+            await drain_requests(requests, context)
             await abort(context, error)
 
     async def get(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Stream one project, a batch of services at a time."""
         try:
             with self._calls.line("GetLargeProject", request, context):
-                leader = self._environment.leader_elsewhere()
+                leader = self._environment.remote_leader()
                 if leader is not None and not request.header.forwarded_by:
                     is_begun, method = False, "GetLargeProject"
                     try:
@@ -104,7 +111,7 @@ class LargeProjects:
         except DrayError as error:
             await abort(context, error)
 
-    async def get_small(self, request: cluster_pb2.GetProjectRequest) -> Answer:
+    async def get_small(self, request: cluster_pb2.GetProjectRequest) -> HandlerResult:
         """Return one project, unless a size estimate shows that it exceeds one message."""
         state = self._states.current()
         records = services_of(state.snapshot, request.project).values()
@@ -134,7 +141,7 @@ class LargeProjects:
         reply = GetProjectResponse(
             project=state.project(request.project), spec=dataclasses.replace(spec, services=())
         )
-        part: Any = self._calls.message("GetProject", Answer(reply, state))
+        part: Any = self._calls.message("GetProject", HandlerResult(reply, state))
         left_bytes = PART_BYTES
         for number, service in enumerate(spec.services, 1):
             bare = _without_environment(service) if request.without_environment else service
@@ -187,7 +194,7 @@ def _without_environment(service: ServiceSpec) -> ServiceSpec:
     return dataclasses.replace(service, task=task)
 
 
-def parts_of(message: M) -> Iterator[M]:
+def split_message(message: M) -> Iterator[M]:
     """Yield a message in parts of about `PART_BYTES`: its lists are cut, the rest is in the first.
 
     Merged, the parts are the message.

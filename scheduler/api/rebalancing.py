@@ -7,53 +7,53 @@ from typing import Final
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
 from dray.errors import InvalidRequest, NotLeader
-from dray.scheduler.api.context import Answer, States
+from dray.scheduler.api.context import HandlerResult, StateProvider
 from dray.scheduler.api.reads.preview import Previews
 from dray.scheduler.api.writes.core.cluster import rebalancing
-from dray.scheduler.api.writes.core.draft import Call, Draft
-from dray.scheduler.api.writes.handlers import Writes
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.scheduler.api.writes.handlers import WriteHandlers
 from dray.scheduler.store.core.records import RebalancingRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import GetRebalancingResponse, RebalanceGoal, RebalanceSettings
 
-__all__ = ["RebalancingCalls"]
+__all__ = ["RebalancingHandlers"]
 
 MOVES_DEFAULT: Final = 100
 MOVES_MAX: Final = 10_000
 
 
-class RebalancingCalls:
+class RebalancingHandlers:
     """One scheduler's handlers of the rebalancing RPCs."""
 
-    def __init__(self, states: States, writes: Writes, previews: Previews) -> None:
+    def __init__(self, states: StateProvider, writes: WriteHandlers, previews: Previews) -> None:
         """Store the dependencies; all changes go through `writes`."""
         self._states = states
         self._writes = writes
         self._previews = previews
 
-    async def plan(self, request: cluster_pb2.PlanRebalanceRequest) -> Answer:
+    async def plan(self, request: cluster_pb2.PlanRebalanceRequest) -> HandlerResult:
         """Return the moves that would rebalance the nodes, or empty some of them."""
         goal, moves_max = _parse_goal(request.goal, "goal"), _moves_max(request)
         state = self._states.current()
         if state.memory is None:
             raise NotLeader("there is no leader to plan with", hint="try again in a moment")
         reply = await self._previews.moves(state.memory, state.snapshot, goal, moves_max)
-        return Answer(reply, state)
+        return HandlerResult(reply, state)
 
-    async def get(self, _: cluster_pb2.GetRebalancingRequest) -> Answer:
+    async def get(self, _: cluster_pb2.GetRebalancingRequest) -> HandlerResult:
         """Return the automatic rebalancing settings, and the progress of the last run."""
         state = self._states.current()
         record, moves = state.snapshot.rebalancing, state.snapshot.moves
         run = None if moves is None or moves.run is None else moves.run
         reply = GetRebalancingResponse(
             settings=(record or RebalancingRecord()).settings,
-            run=None if run is None else rebalancing.shown(state.snapshot, run),
+            run=None if run is None else rebalancing.describe_rebalance_run(state.snapshot, run),
         )
-        return Answer(reply, state)
+        return HandlerResult(reply, state)
 
-    async def update(self, request: cluster_pb2.UpdateRebalancingRequest) -> Answer:
+    async def update(self, request: cluster_pb2.UpdateRebalancingRequest) -> HandlerResult:
         """Start or stop a rebalancing run, or change the automatic rebalancing settings."""
-        change = rebalancing.Change(
+        change = rebalancing.RebalancingChange(
             from_proto(request.settings, RebalanceSettings, name="settings")
             if request.HasField("settings")
             else None,
@@ -62,7 +62,7 @@ class RebalancingCalls:
             request.stop,
         )
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return rebalancing.update(snapshot, change, call)
 
         return await self._writes.carry_out(request, draft)

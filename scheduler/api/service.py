@@ -10,22 +10,22 @@ from google.protobuf.message import Message
 
 from dray.api.v1 import cluster_pb2
 from dray.scheduler.api.admission import Admission
-from dray.scheduler.api.authorities import Authorities
-from dray.scheduler.api.calls import Calls, ChannelMaker, Unary
-from dray.scheduler.api.context import Environment, States
+from dray.scheduler.api.ca_handlers import CaHandlers
+from dray.scheduler.api.calls import ChannelFactory, RpcMiddleware, UnaryRpc
+from dray.scheduler.api.context import ApiEnvironment, StateProvider
 from dray.scheduler.api.large_projects import LargeProjects
 from dray.scheduler.api.reads.explain import Explanations
-from dray.scheduler.api.reads.handlers import Reads
+from dray.scheduler.api.reads.handlers import ReadHandlers
 from dray.scheduler.api.reads.ingress import IngressCalls
 from dray.scheduler.api.reads.jobs import list_jobs
-from dray.scheduler.api.reads.node_queries import PASSED_ON_S, NodeQueries
+from dray.scheduler.api.reads.node_queries import FORWARDED_QUERY_TIMEOUT_S, NodeQueries
 from dray.scheduler.api.reads.preview import Previews
-from dray.scheduler.api.rebalancing import RebalancingCalls
-from dray.scheduler.api.secrets_keys import SecretsKeyCalls
-from dray.scheduler.api.streams.relayed import Streams
+from dray.scheduler.api.rebalancing import RebalancingHandlers
+from dray.scheduler.api.secrets_keys import SecretsKeyHandlers
+from dray.scheduler.api.streams.relayed import StreamHandlers
 from dray.scheduler.api.streams.watch import Watches
-from dray.scheduler.api.writes.commit import Commits
-from dray.scheduler.api.writes.handlers import Writes
+from dray.scheduler.api.writes.commit import Committer
+from dray.scheduler.api.writes.handlers import WriteHandlers
 
 __all__ = ["SERVICE_NAME", "ClusterService"]
 
@@ -35,31 +35,31 @@ SERVICE_NAME: Final = "dray.api.v1.ClusterService"
 class ClusterService:
     """One scheduler's client API: add it to a server, and close it after the server stops."""
 
-    def __init__(self, environment: Environment, channel_to: ChannelMaker) -> None:
+    def __init__(self, environment: ApiEnvironment, channel_to: ChannelFactory) -> None:
         """Serve in `environment`; open channels to other schedulers by `channel_to`."""
-        states = States(environment)
-        commits = Commits(
+        states = StateProvider(environment)
+        commits = Committer(
             environment.store, environment.mirror, clock=environment.clock, ids=environment.ids
         )
-        self._calls = Calls(environment, states, channel_to)
-        reads = Reads(environment, states)
+        self._calls = RpcMiddleware(environment, states, channel_to)
+        reads = ReadHandlers(environment, states)
         previews = Previews(environment)
-        writes = Writes(environment, states, commits, previews, self._calls)
+        writes = WriteHandlers(environment, states, commits, previews, self._calls)
         self._large = LargeProjects(environment, states, self._calls, reads, writes)
         admission = Admission(environment, states, writes)
         self._unary = (
-            Unary("GetProject", self._large.get_small, is_observed=True),
-            Unary("GetIngress", IngressCalls(states).get, is_observed=True),
+            UnaryRpc("GetProject", self._large.get_small, is_observed=True),
+            UnaryRpc("GetIngress", IngressCalls(states).get, is_observed=True),
             *_state_rpcs(reads, writes),
             *_diagnostic_rpcs(environment, states, previews),
             *_membership_rpcs(admission),
-            *_rebalancing_rpcs(RebalancingCalls(states, writes, previews)),
+            *_rebalancing_rpcs(RebalancingHandlers(states, writes, previews)),
             *_key_rotation_rpcs(
-                Authorities(environment, states, writes),
-                SecretsKeyCalls(environment, states, writes),
+                CaHandlers(environment, states, writes),
+                SecretsKeyHandlers(environment, states, writes),
             ),
         )
-        self._streams = Streams(environment, states, self._calls)
+        self._streams = StreamHandlers(environment, states, self._calls)
         self._watches = Watches(environment, states, self._calls)
 
     def add_to(self, server: grpc.aio.Server) -> None:
@@ -111,7 +111,7 @@ class ClusterService:
         """Close the channels to other schedulers."""
         await self._calls.close()
 
-    def _unary_handler(self, call: Unary) -> Any:
+    def _unary_handler(self, call: UnaryRpc) -> Any:
         async def answer(request: Message, context: Any) -> Message:
             return await self._calls.unary(call, request, context)
 
@@ -131,106 +131,106 @@ def _serialize(message: Message) -> bytes:
     return message.SerializeToString()
 
 
-def _state_rpcs(reads: Reads, writes: Writes) -> tuple[Unary, ...]:
+def _state_rpcs(reads: ReadHandlers, writes: WriteHandlers) -> tuple[UnaryRpc, ...]:
     """Return the unary calls that read and write the cluster's state."""
     return (
-        Unary("GetClusterInfo", reads.get_cluster_info),
-        Unary("GetStatus", reads.get_status, is_observed=True),
-        Unary("RotateGossipKey", writes.rotate_gossip_key),
-        Unary("UpdateCluster", writes.update_cluster),
-        Unary("ApplyProject", writes.apply_project),
-        Unary("GetConfig", reads.get_config),
-        Unary("ListProjects", reads.list_projects, is_observed=True),
-        Unary("RemoveProject", writes.remove_project),
-        Unary("GetService", reads.get_service, is_observed=True),
-        Unary("ListServices", reads.list_services, is_observed=True),
-        Unary("ScaleServices", writes.scale_services),
-        Unary("RestartServices", writes.restart_services),
-        Unary("RunService", writes.run_service),
-        Unary("StopRun", writes.stop_run),
-        Unary("ListJobs", lambda request: list_jobs(reads, request), is_observed=True),
-        Unary("ListRevisions", reads.list_revisions, is_observed=True),
-        Unary("DiffRevisions", reads.diff_revisions),
-        Unary("RevertService", writes.revert_service),
-        Unary("RevertProject", writes.revert_project),
-        Unary("PromoteService", writes.promote_service),
-        Unary("GetTask", reads.get_task, is_observed=True),
-        Unary("ListTasks", reads.list_tasks, is_observed=True),
-        Unary("GetNode", reads.get_node, is_observed=True),
-        Unary("ListNodes", reads.list_nodes, is_observed=True),
-        Unary("UpdateNode", writes.update_node),
-        Unary("MoveVolume", writes.move_volume),
-        Unary("RecoverVolume", writes.recover_volume, is_observed=True, needs_leader=True),
-        Unary("RemoveNode", writes.remove_node, is_observed=True),
-        Unary("RemoveOrphans", writes.remove_orphans, is_observed=True, needs_leader=True),
-        Unary("ListEvents", reads.list_events),
+        UnaryRpc("GetClusterInfo", reads.get_cluster_info),
+        UnaryRpc("GetStatus", reads.get_status, is_observed=True),
+        UnaryRpc("RotateGossipKey", writes.rotate_gossip_key),
+        UnaryRpc("UpdateCluster", writes.update_cluster),
+        UnaryRpc("ApplyProject", writes.apply_project),
+        UnaryRpc("GetConfig", reads.get_config),
+        UnaryRpc("ListProjects", reads.list_projects, is_observed=True),
+        UnaryRpc("RemoveProject", writes.remove_project),
+        UnaryRpc("GetService", reads.get_service, is_observed=True),
+        UnaryRpc("ListServices", reads.list_services, is_observed=True),
+        UnaryRpc("ScaleServices", writes.scale_services),
+        UnaryRpc("RestartServices", writes.restart_services),
+        UnaryRpc("RunService", writes.run_service),
+        UnaryRpc("StopRun", writes.stop_run),
+        UnaryRpc("ListJobs", lambda request: list_jobs(reads, request), is_observed=True),
+        UnaryRpc("ListRevisions", reads.list_revisions, is_observed=True),
+        UnaryRpc("DiffRevisions", reads.diff_revisions),
+        UnaryRpc("RevertService", writes.revert_service),
+        UnaryRpc("RevertProject", writes.revert_project),
+        UnaryRpc("PromoteService", writes.promote_service),
+        UnaryRpc("GetTask", reads.get_task, is_observed=True),
+        UnaryRpc("ListTasks", reads.list_tasks, is_observed=True),
+        UnaryRpc("GetNode", reads.get_node, is_observed=True),
+        UnaryRpc("ListNodes", reads.list_nodes, is_observed=True),
+        UnaryRpc("UpdateNode", writes.update_node),
+        UnaryRpc("MoveVolume", writes.move_volume),
+        UnaryRpc("RecoverVolume", writes.recover_volume, is_observed=True, needs_leader=True),
+        UnaryRpc("RemoveNode", writes.remove_node, is_observed=True),
+        UnaryRpc("RemoveOrphans", writes.remove_orphans, is_observed=True, needs_leader=True),
+        UnaryRpc("ListEvents", reads.list_events),
     )
 
 
-def _membership_rpcs(admission: Admission) -> tuple[Unary, ...]:
+def _membership_rpcs(admission: Admission) -> tuple[UnaryRpc, ...]:
     """Return the RPCs for joining, tokens and users."""
     return (
-        Unary("Join", admission.join),
-        Unary("RenewCertificate", admission.renew_certificate),
-        Unary("CreateToken", admission.create_token),
-        Unary("ListTokens", admission.list_tokens),
-        Unary("RemoveToken", admission.remove_token),
-        Unary("SetUser", admission.set_user),
-        Unary("ListUsers", admission.list_users),
-        Unary("RemoveUser", admission.remove_user),
+        UnaryRpc("Join", admission.join),
+        UnaryRpc("RenewCertificate", admission.renew_certificate),
+        UnaryRpc("CreateToken", admission.create_token),
+        UnaryRpc("ListTokens", admission.list_tokens),
+        UnaryRpc("RemoveToken", admission.remove_token),
+        UnaryRpc("SetUser", admission.set_user),
+        UnaryRpc("ListUsers", admission.list_users),
+        UnaryRpc("RemoveUser", admission.remove_user),
     )
 
 
-def _rebalancing_rpcs(calls: RebalancingCalls) -> tuple[Unary, ...]:
+def _rebalancing_rpcs(calls: RebalancingHandlers) -> tuple[UnaryRpc, ...]:
     """Return the rebalancing RPCs."""
     return (
-        Unary("PlanRebalance", calls.plan, is_observed=True, needs_leader=True),
-        Unary("GetRebalancing", calls.get),
-        Unary("UpdateRebalancing", calls.update),
+        UnaryRpc("PlanRebalance", calls.plan, is_observed=True, needs_leader=True),
+        UnaryRpc("GetRebalancing", calls.get),
+        UnaryRpc("UpdateRebalancing", calls.update),
     )
 
 
 def _key_rotation_rpcs(
-    authorities: Authorities, secrets_keys: SecretsKeyCalls
-) -> tuple[Unary, ...]:
+    authorities: CaHandlers, secrets_keys: SecretsKeyHandlers
+) -> tuple[UnaryRpc, ...]:
     """Return the key rotation RPCs. Only the leader knows which nodes depend on which CA."""
     return (
-        Unary("GetAuthority", authorities.get, needs_leader=True),
-        Unary("ReplaceAuthority", authorities.replace),
-        Unary("RetireAuthorities", authorities.retire, needs_leader=True),
-        Unary("GetSecretsKeys", secrets_keys.get),
-        Unary("RotateSecretsKey", secrets_keys.rotate),
-        Unary("RetireSecretsKeys", secrets_keys.retire),
+        UnaryRpc("GetAuthority", authorities.get, needs_leader=True),
+        UnaryRpc("ReplaceAuthority", authorities.replace),
+        UnaryRpc("RetireAuthorities", authorities.retire, needs_leader=True),
+        UnaryRpc("GetSecretsKeys", secrets_keys.get),
+        UnaryRpc("RotateSecretsKey", secrets_keys.rotate),
+        UnaryRpc("RetireSecretsKeys", secrets_keys.retire),
     )
 
 
 def _diagnostic_rpcs(
-    environment: Environment, states: States, previews: Previews
-) -> tuple[Unary, ...]:
+    environment: ApiEnvironment, states: StateProvider, previews: Previews
+) -> tuple[UnaryRpc, ...]:
     """Return the unary RPCs that need a plan from the leader, or a response from a node."""
     explanations = Explanations(environment, states, previews)
     queries = NodeQueries(environment, states)
     return (
-        Unary("ExplainService", explanations.explain_service, is_observed=True),
-        Unary(
+        UnaryRpc("ExplainService", explanations.explain_service, is_observed=True),
+        UnaryRpc(
             "ListMembers",
             queries.list_members,
             is_observed=True,
             needs_leader=True,
-            forward_s=PASSED_ON_S,
+            forward_s=FORWARDED_QUERY_TIMEOUT_S,
         ),
-        Unary(
+        UnaryRpc(
             "GetUsageHistory",
             queries.get_usage_history,
             is_observed=True,
             needs_leader=True,
-            forward_s=PASSED_ON_S,
+            forward_s=FORWARDED_QUERY_TIMEOUT_S,
         ),
-        Unary(
+        UnaryRpc(
             "ExplainDns",
             queries.explain_dns,
             is_observed=True,
             needs_leader=True,
-            forward_s=PASSED_ON_S,
+            forward_s=FORWARDED_QUERY_TIMEOUT_S,
         ),
     )

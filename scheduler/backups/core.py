@@ -12,16 +12,23 @@ from typing import Final
 
 from dray.names import SchedulerId
 
-__all__ = ["AGAIN_S", "APART_S", "FIRST_AFTER_S", "Look", "is_due", "position"]
+__all__ = [
+    "RETRY_INTERVAL_S",
+    "STAGGER_S",
+    "STARTUP_DELAY_S",
+    "BackupState",
+    "is_due",
+    "stagger_index",
+]
 
-FIRST_AFTER_S: Final = 900.0  # a host that has just started has other work
-APART_S: Final = 600.0  # between managers, so that only one etcd is busy at a time
-AGAIN_S: Final = 3_600.0  # minimum time between attempts, failed or not
+STARTUP_DELAY_S: Final = 900.0  # a host that has just started has other work
+STAGGER_S: Final = 600.0  # between managers, so that only one etcd is busy at a time
+RETRY_INTERVAL_S: Final = 3_600.0  # minimum time between attempts, failed or not
 _DAY_S: Final = 86_400.0
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class BackupState:
     """The inputs of the decision whether a backup is due.
 
     Attributes:
@@ -41,17 +48,17 @@ class Look:
     position: int = 0
 
 
-def is_due(look: Look, hour: int) -> bool:
+def is_due(look: BackupState, hour: int) -> bool:
     """Return whether a backup is due now.
 
     Args:
         look: What is known.
         hour: Hour of the day at which the first manager does, in UTC.
     """
-    offset_s = look.position * APART_S
-    if look.up_s < FIRST_AFTER_S + offset_s:
+    offset_s = look.position * STAGGER_S
+    if look.up_s < STARTUP_DELAY_S + offset_s:
         return False
-    if look.tried_s is not None and look.tried_s < AGAIN_S:
+    if look.tried_s is not None and look.tried_s < RETRY_INTERVAL_S:
         return False
     # Ignore backups dated in the future: the clock may have been wrong.
     newest = max((made_s for made_s in look.made_unix_s if made_s <= look.now_unix_s), default=0.0)
@@ -61,6 +68,6 @@ def is_due(look: Look, hour: int) -> bool:
     return any(newest < due_s <= turn_unix_s for due_s in (daily_unix_s, look.keys_unix_s))
 
 
-def position(me: SchedulerId, schedulers: Collection[SchedulerId]) -> int:
+def stagger_index(me: SchedulerId, schedulers: Collection[SchedulerId]) -> int:
     """Return how many of the cluster's schedulers come before this one."""
     return sum(scheduler_id < me for scheduler_id in schedulers)

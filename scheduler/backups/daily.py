@@ -18,20 +18,20 @@ from dray.clock import Clock
 from dray.errors import DrayError
 from dray.log import Logger
 from dray.names import SchedulerId
-from dray.scheduler.backups.core import Look, is_due, position
-from dray.scheduler.commands import failure_of
+from dray.scheduler.backups.core import BackupState, is_due, stagger_index
+from dray.scheduler.commands import run_and_get_error
 from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import Mirror
-from dray.scheduler.store.own_entry import tell
+from dray.scheduler.store.registration import update_scheduler_record
 
-__all__ = ["DailyBackups", "Plan", "command"]
+__all__ = ["BackupConfig", "DailyBackups", "backup_command"]
 
-LOOK_EVERY_S: Final = 60.0
-LIMIT_S: Final = 1_800.0  # for one backup: 2 GiB on a slow disk take minutes
+POLL_INTERVAL_S: Final = 60.0
+BACKUP_TIMEOUT_S: Final = 1_800.0  # for one backup: 2 GiB on a slow disk take minutes
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class BackupConfig:
     """The backup settings.
 
     Attributes:
@@ -47,7 +47,7 @@ class Plan:
     key: Path
 
 
-def command(plan: Plan) -> tuple[str, ...]:
+def backup_command(plan: BackupConfig) -> tuple[str, ...]:
     """Return the command line that makes a backup and prunes old ones."""
     # Only CPU priority is lowered, not I/O priority: etcd's writes may wait for this one's.
     dray = ("nice", "-n", "19", sys.executable, "-P", "-m", "dray.cli")
@@ -67,7 +67,7 @@ class DailyBackups:
 
     def __init__(
         self,
-        plan: Plan,
+        plan: BackupConfig,
         scheduler_id: SchedulerId,
         store: Store,
         mirror: Mirror,
@@ -84,7 +84,7 @@ class DailyBackups:
             mirror: Lists the other schedulers.
             clock: The clock.
             log: Logs each backup.
-            argv: The backup command; empty: the result of `command`.
+            argv: The backup command; empty: the result of `backup_command`.
         """
         self._plan = plan
         self._scheduler_id = scheduler_id
@@ -92,7 +92,7 @@ class DailyBackups:
         self._mirror = mirror
         self._clock = clock
         self._log = log
-        self._argv = argv or command(plan)
+        self._argv = argv or backup_command(plan)
         self._problem = ""
 
     async def run(self) -> None:
@@ -101,17 +101,17 @@ class DailyBackups:
         began_s = clock.monotonic_s()
         tried_at_s: float | None = None
         while True:
-            await clock.sleep(LOOK_EVERY_S)
+            await clock.sleep(POLL_INTERVAL_S)
             now_s = clock.monotonic_s()
             made_unix_s, keys_unix_s = await asyncio.to_thread(_read_timestamps, self._plan)
             try:
-                state = Look(
+                state = BackupState(
                     clock.unix_s(),
                     now_s - began_s,
                     None if tried_at_s is None else now_s - tried_at_s,
                     made_unix_s,
                     keys_unix_s,
-                    position(self._scheduler_id, self._mirror.snapshot.schedulers.keys()),
+                    stagger_index(self._scheduler_id, self._mirror.snapshot.schedulers.keys()),
                 )
                 if is_due(state, self._plan.hour):
                     tried_at_s = now_s
@@ -133,7 +133,7 @@ class DailyBackups:
 
     async def _report_problem(self) -> None:
         """Write the last backup error, or its absence, to this scheduler's record."""
-        await tell(
+        await update_scheduler_record(
             self._store,
             self._mirror,
             self._scheduler_id,
@@ -141,7 +141,7 @@ class DailyBackups:
         )
 
 
-def _read_timestamps(plan: Plan) -> tuple[list[float], float]:
+def _read_timestamps(plan: BackupConfig) -> tuple[list[float], float]:
     """Return the modification times of the existing backups, and that of the key file."""
     try:
         made = [path.stat().st_mtime for path in plan.folder.glob("dray-*Z.backup")]
@@ -156,4 +156,4 @@ async def _run_backup(directory: Path, argv: Sequence[str]) -> str:
         await asyncio.to_thread(directory.mkdir, mode=0o700, exist_ok=True)
     except OSError as error:
         return f"{error.filename}: {error.strerror}"
-    return await failure_of(argv, LIMIT_S)
+    return await run_and_get_error(argv, BACKUP_TIMEOUT_S)

@@ -19,18 +19,24 @@ from dray.ingress import Acme
 from dray.log import Logger
 from dray.model import ContentRef
 from dray.scheduler.api.core.sealing import Sealer
-from dray.scheduler.ingress.core.dates import due_unix_s, pause_s
-from dray.scheduler.ingress.core.wanted import LOCAL, Wanted, acme_issuer, acme_settings, wanted
+from dray.scheduler.ingress.challenge_probe import find_unready_proxies
+from dray.scheduler.ingress.core.renewal import backoff_s, due_unix_s
+from dray.scheduler.ingress.core.routes import (
+    LOCAL_ISSUER,
+    RequiredCertificate,
+    acme_issuer,
+    acme_settings,
+    required_certificates,
+)
 from dray.scheduler.ingress.dns_records import DnsRecords
 from dray.scheduler.ingress.pem import (
-    Pair,
-    life_of,
-    own_pair,
+    CertificateAndKey,
+    issue_local_certificate,
+    parse_certificate_secret,
     private_key,
-    signed_pair,
     thumbprint,
+    validity_period,
 )
-from dray.scheduler.ingress.reach import silent_proxies
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import ingress_key
 from dray.scheduler.store.core.records import ContentRecord, IngressKey
@@ -46,20 +52,20 @@ from dray.scheduler.store.interface import (
 )
 from dray.scheduler.store.mirror import Mirror
 
-__all__ = ["Certificates", "Surroundings"]
+__all__ = ["Certificates", "IssuerDependencies"]
 
-ENDED_KEPT_S: Final = 86_400.0  # a wrong clock can make a certificate look expired
-EVERY_S: Final = 0.5
-AT_ONCE: Final = 8  # orders
-ALL_WITHIN_S: Final = 20.0  # wait for all proxies, once one responds
-ONE_WITHIN_S: Final = 120.0  # wait for the first proxy, which may be pulling its image
-PROXIES_AGAIN_S: Final = 0.25
-UNSTORED_AGAIN_S: Final = 5.0
+EXPIRED_RETENTION_S: Final = 86_400.0  # a wrong clock can make a certificate look expired
+POLL_INTERVAL_S: Final = 0.5
+CONCURRENT_ORDERS_MAX: Final = 8  # orders
+ALL_PROXIES_TIMEOUT_S: Final = 20.0  # wait for all proxies, once one responds
+FIRST_PROXY_TIMEOUT_S: Final = 120.0  # wait for the first proxy, which may be pulling its image
+PROXY_POLL_INTERVAL_S: Final = 0.25
+STORE_RETRY_INTERVAL_S: Final = 5.0
 PROBLEM_LENGTH_MAX: Final = 500
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class IssuerDependencies:
     """The dependencies of the leader's certificate loop.
 
     Attributes:
@@ -88,7 +94,7 @@ class Surroundings:
 class Certificates:
     """Issues and renews ingress certificates during one leader term."""
 
-    def __init__(self, around: Surroundings) -> None:
+    def __init__(self, around: IssuerDependencies) -> None:
         """Begin with those that are stored."""
         self._deps = around
         self._hosts_in_progress: set[str] = set()
@@ -107,39 +113,43 @@ class Certificates:
                     await self._delete_expired(snapshot)
                 except DrayError:  # the store is unavailable, or the mirror is resyncing
                     pass
-                await sleep_in_step(self._deps.clock, EVERY_S)
+                await sleep_in_step(self._deps.clock, POLL_INTERVAL_S)
 
-    def _due_certificates(self, snapshot: Snapshot) -> list[Wanted]:
+    def _due_certificates(self, snapshot: Snapshot) -> list[RequiredCertificate]:
         """Return the certificates to get now, the most overdue first."""
         now_unix_s, keys = self._deps.clock.unix_s(), snapshot.ingress_keys
         due = {
             request: at_s
-            for host, request in wanted(snapshot).items()
+            for host, request in required_certificates(snapshot).items()
             if host not in self._hosts_in_progress
             and (at_s := due_unix_s(keys.get(host), request, now_unix_s)) <= now_unix_s
         }
         return sorted(due, key=lambda request: due[request])[
-            : AT_ONCE - len(self._hosts_in_progress)
+            : CONCURRENT_ORDERS_MAX - len(self._hosts_in_progress)
         ]
 
-    async def _renew(self, request: Wanted) -> None:
+    async def _renew(self, request: RequiredCertificate) -> None:
         """Obtain one certificate, and store it or the error."""
         deps = self._deps
         outcome: IngressKey | DrayError
         try:
             try:
                 pair = await self._issued(request)
-                outcome = IngressKey(request.host, *pair, 0, request.issuer, *life_of(pair[0]))
+                outcome = IngressKey(
+                    request.host, *pair, 0, request.issuer, *validity_period(pair[0])
+                )
                 deps.log.info("certificate issued", host=request.host, issuer=request.issuer)
             except DrayError as error:
                 outcome = error
             # Retry the write instead of ordering again: CAs rate-limit issuance.
             while not await self._store_outcome(request, outcome):
-                await deps.clock.sleep(UNSTORED_AGAIN_S)
+                await deps.clock.sleep(STORE_RETRY_INTERVAL_S)
         finally:
             self._hosts_in_progress.discard(request.host)
 
-    async def _store_outcome(self, request: Wanted, outcome: IngressKey | DrayError) -> bool:
+    async def _store_outcome(
+        self, request: RequiredCertificate, outcome: IngressKey | DrayError
+    ) -> bool:
         """Store the outcome of an attempt; return whether the write succeeded."""
         deps, now_unix_s = self._deps, self._deps.clock.unix_s()
         try:
@@ -166,7 +176,7 @@ class Certificates:
             return False
         return True
 
-    async def _issued(self, request: Wanted) -> Pair:
+    async def _issued(self, request: RequiredCertificate) -> CertificateAndKey:
         """Return a new certificate and its key.
 
         Raises:
@@ -175,22 +185,22 @@ class Certificates:
         deps = self._deps
         if request.secret is not None:
             record = await deps.read_content(request.project, request.secret)
-            return own_pair(record.content, request.host, deps.clock.unix_s())
+            return parse_certificate_secret(record.content, request.host, deps.clock.unix_s())
         if request.project:
             raise FailedPrecondition("the secret with the certificate does not exist")
-        if request.issuer == LOCAL:
+        if request.issuer == LOCAL_ISSUER:
             authority = await self._local_ca()
-            return signed_pair(authority, request.host, deps.clock.unix_s())
+            return issue_local_certificate(authority, request.host, deps.clock.unix_s())
         acme = acme_settings(deps.mirror.snapshot)
         if acme is None:
             raise Unavailable("the cluster has no proxies any more")
         await asyncio.to_thread(_import_acme_client)
-        from dray.scheduler.ingress.orders import order
+        from dray.scheduler.ingress.orders import order_certificate
 
         key, account = await self._acme_account(acme)
         if request.host[0] != "*":
             await self._wait_for_proxies(request.host, thumbprint(key))
-        return await order(acme, key, account, request.host, deps.clock, deps.records)
+        return await order_certificate(acme, key, account, request.host, deps.clock, deps.records)
 
     async def _local_ca(self) -> Authority:
         """Return the local CA for non-public names, creating it on first use."""
@@ -207,7 +217,7 @@ class Certificates:
                 made = old.extended(now_unix_s)  # the same key: clients keep trusting it
             pair = (made.pem, key_pem(made.key))
             await self._save_key(
-                IngressKey(IngressKey.AUTHORITY, *pair, 0, LOCAL, *life_of(made.pem))
+                IngressKey(IngressKey.AUTHORITY, *pair, 0, LOCAL_ISSUER, *validity_period(made.pem))
             )
             return made
 
@@ -216,7 +226,7 @@ class Certificates:
 
         The key is stored first, so that the CA finds the same account again after any failure.
         """
-        from dray.scheduler.ingress.orders import register
+        from dray.scheduler.ingress.orders import register_account
 
         deps, issuer = self._deps, acme_issuer(acme)
         async with self._account_lock:
@@ -228,7 +238,7 @@ class Certificates:
                 await self._save_key(opened)
             key = private_key(opened.private_key)
             if not opened.public:
-                account = await register(acme, key)
+                account = await register_account(acme, key)
                 opened = dataclasses.replace(opened, public=account.encode())
                 await self._save_key(opened)
             return key, opened.public.decode()
@@ -245,16 +255,18 @@ class Certificates:
         began_at_s = clock.monotonic_s()
         while True:
             proxies = self._deps.proxies()
-            silent = await silent_proxies(proxies, host, key_thumbprint)
+            silent = await find_unready_proxies(proxies, host, key_thumbprint)
             waited_s = clock.monotonic_s() - began_at_s
-            if not proxies and waited_s >= ALL_WITHIN_S:
+            if not proxies and waited_s >= ALL_PROXIES_TIMEOUT_S:
                 raise Unavailable(
                     "no machine runs a proxy", hint="see `dray explain dray-ingress/caddy`"
                 )
-            timeout_s = ALL_WITHIN_S if len(silent) < len(proxies) else ONE_WITHIN_S
+            timeout_s = (
+                ALL_PROXIES_TIMEOUT_S if len(silent) < len(proxies) else FIRST_PROXY_TIMEOUT_S
+            )
             if (proxies and not silent) or waited_s >= timeout_s:
                 return
-            await clock.sleep(PROXIES_AGAIN_S)
+            await clock.sleep(PROXY_POLL_INTERVAL_S)
 
     async def _save_key(self, record: IngressKey) -> None:
         sealed = self._deps.sealer.seal_key(record)
@@ -265,14 +277,14 @@ class Certificates:
 
         A failure record is kept until its backoff ends, even if the route is removed and re-added.
         """
-        now_unix_s, needed = self._deps.clock.unix_s(), wanted(snapshot)
+        now_unix_s, needed = self._deps.clock.unix_s(), required_certificates(snapshot)
         now_s = self._deps.clock.monotonic_s()
         before, self._expired_since_s = self._expired_since_s, {}
         for name, key in snapshot.ingress_keys.items():
-            kept_until_s = max(key.ends_unix_s, key.failed_unix_s + pause_s(key.failures))
+            kept_until_s = max(key.ends_unix_s, key.failed_unix_s + backoff_s(key.failures))
             if name[0] != "@" and name not in needed and kept_until_s < now_unix_s:
                 since_s = self._expired_since_s[name] = before.get(name, now_s)
-                if not key.public or now_s - since_s >= ENDED_KEPT_S:
+                if not key.public or now_s - since_s >= EXPIRED_RETENTION_S:
                     await self._write(Delete(ingress_key(name)))
 
     async def _write(self, operation: Operation) -> None:
@@ -294,7 +306,7 @@ def _import_acme_client() -> None:
 
 
 def _with_failure(
-    old: IngressKey, request: Wanted, error: DrayError, now_unix_s: float
+    old: IngressKey, request: RequiredCertificate, error: DrayError, now_unix_s: float
 ) -> IngressKey:
     """Return the record after a failed attempt: the previous certificate, and the error."""
     return dataclasses.replace(

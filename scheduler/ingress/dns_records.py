@@ -13,11 +13,11 @@ from typing import Final
 
 from dray.errors import FailedPrecondition
 from dray.log import Logger
-from dray.scheduler.commands import failure_of
+from dray.scheduler.commands import run_and_get_error
 
 __all__ = ["DnsRecords"]
 
-LIMIT_S: Final = 300.0  # per call, which includes waiting for DNS propagation
+COMMAND_TIMEOUT_S: Final = 300.0  # per call, which includes waiting for DNS propagation
 
 
 class DnsRecords:
@@ -45,11 +45,15 @@ class DnsRecords:
                 "`acme_dns` into /etc/dray/scheduler.toml of all managers, or name a certificate"
             )
         try:
-            failure = await failure_of([*self._argv, "present", f"{name}.", value], LIMIT_S)
+            failure = await run_and_get_error(
+                [*self._argv, "present", f"{name}.", value], COMMAND_TIMEOUT_S
+            )
             if failure:
                 raise FailedPrecondition(f"acme_dns failed: {failure}")
             yield
         finally:
-            failure = await failure_of([*self._argv, "cleanup", f"{name}.", value], LIMIT_S)
+            failure = await run_and_get_error(
+                [*self._argv, "cleanup", f"{name}.", value], COMMAND_TIMEOUT_S
+            )
             if failure:
                 self._log.warning("a DNS record was not removed", name=name, error=failure)

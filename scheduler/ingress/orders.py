@@ -3,7 +3,8 @@
 The proxies compute every challenge response from the account key's thumbprint, so an order sends
 them nothing and a new leader can simply restart it. Wildcard names use DNS-01 instead.
 
-Each call blocks a thread for at most `CALL_S`, so that none delays the end of a leader term.
+Each call blocks a thread for at most `CALL_TIMEOUT_S`, so that none delays the end of a leader
+term.
 """
 
 from __future__ import annotations
@@ -30,13 +31,13 @@ from dray.clock import Clock
 from dray.errors import DeadlineExceeded, FailedPrecondition
 from dray.ingress import Acme
 from dray.scheduler.ingress.dns_records import DnsRecords
-from dray.scheduler.ingress.pem import Pair, certificate_request
+from dray.scheduler.ingress.pem import CertificateAndKey, certificate_request
 
-__all__ = ["order", "register"]
+__all__ = ["order_certificate", "register_account"]
 
-CALL_S: Final = 10
-LIMIT_S: Final = 90.0  # for an order's validation, and again for its issuance
-POLL_S: Final = 1.0
+CALL_TIMEOUT_S: Final = 10
+ORDER_TIMEOUT_S: Final = 90.0  # for an order's validation, and again for its issuance
+POLL_INTERVAL_S: Final = 1.0
 _T = TypeVar("_T")
 # The library raises the last three if a response lacks a field that the standard requires.
 _ACME_ERRORS: Final = (
@@ -45,7 +46,7 @@ _ACME_ERRORS: Final = (
 )
 
 
-async def register(acme: Acme, key: PrivateKey) -> str:
+async def register_account(acme: Acme, key: PrivateKey) -> str:
     """Return the URL of the ACME account for a key, creating the account if needed.
 
     Raises:
@@ -66,9 +67,9 @@ async def register(acme: Acme, key: PrivateKey) -> str:
     return account
 
 
-async def order(
+async def order_certificate(
     acme: Acme, key: PrivateKey, account: str, host: str, clock: Clock, records: DnsRecords
-) -> Pair:
+) -> CertificateAndKey:
     """Return a new certificate for a host name, and its key.
 
     Args:
@@ -97,14 +98,14 @@ async def order(
                 )
         with contextlib.suppress(_NotReady):
             placed = await call(lambda client: _begin_finalization(client, placed))
-        deadline_s = clock.monotonic_s() + LIMIT_S
+        deadline_s = clock.monotonic_s() + ORDER_TIMEOUT_S
         while clock.monotonic_s() < deadline_s:
             # This deadline makes the library poll once, after a second. It takes naive local time.
-            soon = datetime.datetime.fromtimestamp(clock.unix_s() + POLL_S / 2)
+            soon = datetime.datetime.fromtimestamp(clock.unix_s() + POLL_INTERVAL_S / 2)
             done = await call(partial(_poll_finalization, placed, soon))
             if done is not None:
                 return done.fullchain_pem.encode(), key_pem(certificate_key)
-    raise _timeout_error(f"the certificate was not issued within {LIMIT_S:g} s")
+    raise _timeout_error(f"the certificate was not issued within {ORDER_TIMEOUT_S:g} s")
 
 
 class _NotReady(Exception):
@@ -160,7 +161,7 @@ async def _solve_challenge(
     if chosen.status == messages.STATUS_PENDING:
         answer = chosen.response(key)
         await call(lambda client: client.answer_challenge(chosen, answer))
-    deadline_s = clock.monotonic_s() + LIMIT_S
+    deadline_s = clock.monotonic_s() + ORDER_TIMEOUT_S
     while clock.monotonic_s() < deadline_s:
         authorization, _ = await call(partial(_poll_authorization, authorization))
         if authorization.body.status == messages.STATUS_VALID:
@@ -173,8 +174,8 @@ async def _solve_challenge(
             raise FailedPrecondition(
                 _describe_error(reason) if reason else "the authority could not verify the name"
             )
-        await clock.sleep(POLL_S)
-    raise _timeout_error(f"the authority has not verified the name within {LIMIT_S:g} s")
+        await clock.sleep(POLL_INTERVAL_S)
+    raise _timeout_error(f"the authority has not verified the name within {ORDER_TIMEOUT_S:g} s")
 
 
 def _timeout_error(message: str) -> DeadlineExceeded:
@@ -209,7 +210,7 @@ def _poll_finalization(
 def _client(acme: Acme, key: PrivateKey, account: str = "") -> Iterator[_Call]:
     """Yield a function that runs ACME calls in a thread, one at a time."""
     network = ClientNetwork(
-        JWKEC(key=key), alg=ES256, user_agent=f"dray/{__version__}", timeout=CALL_S
+        JWKEC(key=key), alg=ES256, user_agent=f"dray/{__version__}", timeout=CALL_TIMEOUT_S
     )
     clients: list[ClientV2] = []
 

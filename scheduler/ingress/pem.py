@@ -17,13 +17,13 @@ from dray.access.authority import Authority, PrivateKey, key_pem, new_key
 from dray.errors import InvalidRequest
 
 __all__ = [
-    "Pair",
+    "CertificateAndKey",
     "certificate_request",
-    "life_of",
-    "own_pair",
+    "issue_local_certificate",
+    "parse_certificate_secret",
     "private_key",
-    "signed_pair",
     "thumbprint",
+    "validity_period",
 ]
 
 _BEGIN: Final = b"-----BEGIN "
@@ -41,11 +41,13 @@ _PARSE_ERRORS: Final = (
 )
 _LOCAL_VALIDITY_S: Final = 90 * 86_400.0
 
-Pair = tuple[bytes, bytes]
+CertificateAndKey = tuple[bytes, bytes]
 """A certificate chain and its private key, both PEM."""
 
 
-def signed_pair(authority: Authority, host: str, now_unix_s: float) -> Pair:
+def issue_local_certificate(
+    authority: Authority, host: str, now_unix_s: float
+) -> CertificateAndKey:
     """Return a server certificate signed by the local CA, and its new key."""
     key = new_key()
     return authority.certify_host(
@@ -85,7 +87,7 @@ def _base64url(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
-def own_pair(content: bytes, host: str, now_unix_s: float) -> Pair:
+def parse_certificate_secret(content: bytes, host: str, now_unix_s: float) -> CertificateAndKey:
     """Parse and validate the certificate chain and key in a secret, in any order.
 
     Both are re-encoded. A single certificate that the proxies reject would block all the others.
@@ -138,7 +140,7 @@ def _is_supported_key(key: object) -> bool:
             return isinstance(key, ed25519.Ed25519PrivateKey)
 
 
-def life_of(chain: bytes) -> tuple[float, float]:
+def validity_period(chain: bytes) -> tuple[float, float]:
     """Return the start and end of a certificate's validity, as Unix times.
 
     Raises:

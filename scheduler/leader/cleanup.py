@@ -17,18 +17,18 @@ from dray.log import Logger
 from dray.model import StoreRevision
 from dray.scheduler.store.core.keys import Kind, parse_key, prefix_of, project_key, vip_key
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.store.core.staging import PART_KEYS_MAX, settle
+from dray.scheduler.store.core.staging import PART_KEYS_MAX, finish_staged_change
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Store, Txn
 from dray.scheduler.store.mirror import Mirror
 
-__all__ = ["EVERY_S", "KEPT_S", "Leftovers", "clean_up"]
+__all__ = ["CLEANUP_INTERVAL_S", "UNUSED_RETENTION_S", "GarbageTracker", "clean_up"]
 
-EVERY_S: Final = 10.0
-KEPT_S: Final = 360.0  # longer than `CommitLimits.ahead_s`
+CLEANUP_INTERVAL_S: Final = 10.0
+UNUSED_RETENTION_S: Final = 360.0  # longer than `CommitLimits.ahead_s`
 _STAGED_PREFIX: Final = prefix_of(Kind.STAGED)
 
 
-class Leftovers:
+class GarbageTracker:
     """Finds unfinished changes and unused keys by comparing successive snapshots."""
 
     def __init__(self) -> None:
@@ -57,7 +57,7 @@ class Leftovers:
             if since[0] != revision:
                 since = (revision, now_s)
             self._unused_since[key] = since
-            if is_obsolete or now_s - since[1] >= KEPT_S:
+            if is_obsolete or now_s - since[1] >= UNUSED_RETENTION_S:
                 deletable.append((key, revision))
         return deletable
 
@@ -89,14 +89,14 @@ def _is_older_than_project(snapshot: Snapshot, key: str) -> bool:
 
 
 async def clean_up(store: Store, mirror: Mirror, *, clock: Clock, log: Logger) -> None:
-    """Clean up every `EVERY_S` until cancelled."""
-    leftovers = Leftovers()
+    """Clean up every `CLEANUP_INTERVAL_S` until cancelled."""
+    leftovers = GarbageTracker()
     while True:
-        await clock.sleep(EVERY_S)
+        await clock.sleep(CLEANUP_INTERVAL_S)
         try:
             snapshot = mirror.snapshot
             for project in leftovers.unfinished(snapshot):
-                await settle(store, project)
+                await finish_staged_change(store, project)
                 log.info("change finished", project=project, reason="its writer left it unfinished")
             due = leftovers.due(snapshot, clock.monotonic_s())
             for start in range(0, len(due), PART_KEYS_MAX):

@@ -2,7 +2,8 @@
 
 etcd keeps every old value until it is compacted, and refuses writes when its quota is full: then it
 grants no lease either, and no leader can be elected. So the leader compacts what is older than
-`KEEP_S`, every `EVERY_S`, and as soon as the database has grown by `GROWTH_BYTES`.
+`HISTORY_RETENTION_S`, every `COMPACTION_INTERVAL_S`, and as soon as the database has grown by
+`GROWTH_BYTES`.
 """
 
 from __future__ import annotations
@@ -18,16 +19,24 @@ from dray.scheduler.metrics import Metrics
 from dray.scheduler.store.interface import Store, StoreStatus
 from dray.scheduler.store.mirror import Mirror
 
-__all__ = ["EVERY_S", "GROWTH_BYTES", "LOOK_EVERY_S", "Compaction", "compact_store"]
+__all__ = [
+    "COMPACTION_INTERVAL_S",
+    "GROWTH_BYTES",
+    "POLL_INTERVAL_S",
+    "CompactionSchedule",
+    "compact_store",
+]
 
-LOOK_EVERY_S: Final = 10.0
-EVERY_S: Final = 300.0
-KEEP_S: Final = 60.0  # a watch that was disconnected for this long continues without a new listing
-KEEP_MIN_S: Final = 10.0  # when the database has grown
+POLL_INTERVAL_S: Final = 10.0
+COMPACTION_INTERVAL_S: Final = 300.0
+HISTORY_RETENTION_S: Final = (
+    60.0  # a watch that was disconnected for this long continues without a new listing
+)
+HISTORY_RETENTION_MIN_S: Final = 10.0  # when the database has grown
 GROWTH_BYTES: Final = 268_435_456
 
 
-class Compaction:
+class CompactionSchedule:
     """Decides up to which revision to compact, from periodic samples of the store."""
 
     def __init__(self) -> None:
@@ -50,9 +59,9 @@ class Compaction:
         if self._compacted_at_s is None:
             self._compacted_at_s, self._size_bytes = now_s, size_bytes
         has_grown = size_bytes - self._size_bytes >= GROWTH_BYTES
-        if not has_grown and now_s - self._compacted_at_s < EVERY_S:
+        if not has_grown and now_s - self._compacted_at_s < COMPACTION_INTERVAL_S:
             return None
-        keep_s = KEEP_MIN_S if has_grown else KEEP_S
+        keep_s = HISTORY_RETENTION_MIN_S if has_grown else HISTORY_RETENTION_S
         target: StoreRevision | None = None
         while self._samples and now_s - self._samples[0][0] >= keep_s:
             target = self._samples.popleft()[1]
@@ -65,7 +74,7 @@ async def compact_store(
     store: Store, mirror: Mirror, *, metrics: Metrics, clock: Clock, log: Logger
 ) -> None:
     """Compact the store and watch its health until cancelled."""
-    compaction = Compaction()
+    compaction = CompactionSchedule()
     alarms: frozenset[tuple[str, str]] = frozenset()
     while True:
         status = await store.status()
@@ -80,7 +89,7 @@ async def compact_store(
                 log.warning("store not compacted", error=str(error), revision=revision)
             else:
                 log.info("store compacted", revision=revision)
-        await clock.sleep(LOOK_EVERY_S)
+        await clock.sleep(POLL_INTERVAL_S)
 
 
 def _log_new_alarms(

@@ -14,16 +14,16 @@ from dray.clock import Clock
 from dray.model import Assignment, ServiceKey
 from dray.names import NodeId
 from dray.node_messages import AssignmentPush
-from dray.scheduler.nodes.core.assignment_push import assignment_push
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
-from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey, differing
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey, differing_keys
 
-__all__ = ["Dispatch", "Pushes"]
+__all__ = ["AssignmentSender", "Dispatcher"]
 
 _YIELD_INTERVAL_S: Final = 0.005  # time between yields to the event loop
 
 
-class Pushes(Protocol):
+class AssignmentSender(Protocol):
     """Sends assignments to nodes and remembers the newest of each, as `NodeStreams` does."""
 
     def push(self, push: AssignmentPush) -> None:
@@ -36,10 +36,10 @@ class Pushes(Protocol):
         ...
 
 
-class Dispatch:
+class Dispatcher:
     """Sends assignments to nodes during one leader term."""
 
-    def __init__(self, streams: Pushes, clock: Clock) -> None:
+    def __init__(self, streams: AssignmentSender, clock: Clock) -> None:
         """Start without a snapshot."""
         self._streams = streams
         self._clock = clock
@@ -85,7 +85,7 @@ class Dispatch:
     async def _push_all(self, snapshot: Snapshot, node_ids: Iterable[NodeId]) -> None:
         yield_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
         for node_id in node_ids:
-            push = assignment_push(snapshot, node_id)
+            push = build_assignment_push(snapshot, node_id)
             assert push is not None, node_id
             self._streams.push(push)
             if self._clock.monotonic_s() >= yield_at_s:
@@ -139,11 +139,11 @@ def _canary_share(snapshot: Snapshot, key: ServiceKey) -> int | None:
 
 def _changed_projects(before: Snapshot, after: Snapshot) -> set[str]:
     """Return the projects that changed in a way that affects what their nodes are sent."""
-    changed = set(differing(before.projects, after.projects))
-    changed |= {key.project for key in differing(before.services, after.services)}
+    changed = set(differing_keys(before.projects, after.projects))
+    changed |= {key.project for key in differing_keys(before.services, after.services)}
     changed |= {
         key.project
-        for key in differing(before.rollouts, after.rollouts)
+        for key in differing_keys(before.rollouts, after.rollouts)
         if _canary_share(before, key) != _canary_share(after, key)
     }
-    return changed | {key.project for key in differing(before.volume_pins, after.volume_pins)}
+    return changed | {key.project for key in differing_keys(before.volume_pins, after.volume_pins)}

@@ -10,7 +10,7 @@ from dray.addresses import parse_host_port
 from dray.errors import InvalidRequest, NotLeader
 from dray.model import Epoch, NodeCondition, ServiceKey, SlotKey, StoreRevision
 from dray.names import NodeId, SchedulerId, TaskId
-from dray.scheduler.api.core.interfaces import LeaderInfo, LeaderMemory
+from dray.scheduler.api.core.interfaces import LeaderInfo, LeaderState
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.store.mirror import Mirror
@@ -32,7 +32,7 @@ class SchedulerLeadership:
         self._mirror = mirror
         self._scheduler_id = scheduler_id
         self._streams: NodeStreams | None = None
-        self._memory: LeaderMemory | None = None
+        self._memory: LeaderState | None = None
         self._last_round: RoundStatus | None = None
         self._pending: Mapping[SlotKey, str] = {}
         self._notes: Mapping[str, str] = {}
@@ -119,7 +119,7 @@ class SchedulerLeadership:
         self._replaced = self._replaced if replaced is None else replaced
         observations = self._streams.observations
         self._publish(
-            LeaderMemory(
+            LeaderState(
                 observations.observed(),
                 usage=observations.usage(),
                 evidence=observations.evidence(),
@@ -150,14 +150,14 @@ class SchedulerLeadership:
             return {}
         return Counter(node.condition for node in self._memory.observed.nodes.values())
 
-    def memory(self) -> LeaderMemory | None:
+    def memory(self) -> LeaderState | None:
         """Return the leader's in-memory state; None if this scheduler does not lead."""
         streams, memory = self._streams, self._memory
         if streams and memory and streams.observations.unheard() != memory.unheard:
             self.refresh()  # clients balance load by this, and cannot wait for the next round
         return self._memory
 
-    async def wait_memory(self, after: LeaderMemory | None) -> LeaderMemory | None:
+    async def wait_memory(self, after: LeaderState | None) -> LeaderState | None:
         """Return `memory()` once it is another object than `after`; None: it no longer leads."""
         while self._memory is after:
             await self._changed.wait()
@@ -174,7 +174,7 @@ class SchedulerLeadership:
             raise NotLeader("another scheduler leads")
         await self._streams.remove_orphans(node_id, task_ids)
 
-    def _publish(self, memory: LeaderMemory | None) -> None:
+    def _publish(self, memory: LeaderState | None) -> None:
         self._memory = memory
         event, self._changed = self._changed, asyncio.Event()
         event.set()

@@ -19,13 +19,13 @@ from dray.model import PrometheusTarget
 from dray.node_messages import OpenRelay
 from dray.scheduler.api.core.interfaces import RelayBroker
 from dray.scheduler.planning.reconcile import AssignedTask
-from dray.scheduler.planning.scaling.answers import Answer, prometheus_answer
-from dray.scheduler.planning.scaling.askable_hosts import may_ask
+from dray.scheduler.planning.scaling.host_allowlist import is_host_allowed
+from dray.scheduler.planning.scaling.metric_values import MetricValue, parse_prometheus_response
 from dray.views import PortTarget, TaskTarget
 
-__all__ = ["Neighbour", "ask_prometheus"]
+__all__ = ["ServingTaskLookup", "query_prometheus"]
 
-Neighbour = Callable[[str], AssignedTask | None]
+ServingTaskLookup = Callable[[str], AssignedTask | None]
 """Returns a serving task of the named service in the same project; None if it has none.
 
 Raises:
@@ -36,9 +36,12 @@ _RESPONSE_BYTES_MAX: Final = 65_536  # a response with one number has about 100
 _READ_BYTES: Final = 16_384
 
 
-async def ask_prometheus(
-    target: PrometheusTarget, allowed: Iterable[str], neighbour: Neighbour, relays: RelayBroker
-) -> Answer:
+async def query_prometheus(
+    target: PrometheusTarget,
+    allowed: Iterable[str],
+    neighbour: ServingTaskLookup,
+    relays: RelayBroker,
+) -> MetricValue:
     """Run an instant query, and return its result.
 
     Args:
@@ -59,16 +62,18 @@ async def ask_prometheus(
     try:
         task = neighbour(host)
     except KeyError:
-        if not may_ask(host, allowed):
-            return Answer(
+        if not is_host_allowed(host, allowed):
+            return MetricValue(
                 problem=f"{host!r} is not a service of the project, and the setting "
                 "prometheus_hosts does not name it"
             )
         return await _query_host(url, host, port, target.query)
     if task is None:
-        return Answer(problem=f"no replica of {host} serves")
+        return MetricValue(problem=f"no replica of {host} serves")
     if is_secure:
-        return Answer(problem=f"services of the project are reached by http: write http://{host}")
+        return MetricValue(
+            problem=f"services of the project are reached by http: write http://{host}"
+        )
     request = OpenRelay(connect=PortTarget(TaskTarget(task.task.task_id), port))
     async with relays.open(task.node_id, request) as relay:
         return await _send_query(url, target.query, relay.send, _as_bytes(relay.output()))
@@ -86,7 +91,7 @@ def _default_tls_context() -> ssl.SSLContext:
     return ssl.create_default_context()
 
 
-async def _query_host(url: SplitResult, host: str, port: int, query: str) -> Answer:
+async def _query_host(url: SplitResult, host: str, port: int, query: str) -> MetricValue:
     tls_context = _default_tls_context() if url.scheme == "https" else None
     reader, writer = await asyncio.open_connection(host, port, ssl=tls_context)
 
@@ -108,7 +113,7 @@ async def _send_query(
     query: str,
     send: Callable[[bytes], Awaitable[None]],
     received: AsyncGenerator[bytes, None],
-) -> Answer:
+) -> MetricValue:
     """Send a request, and read its reply."""
     client = h11.Connection(h11.CLIENT)
     path = f"{url.path.rstrip('/')}/api/v1/query?query={quote(query, safe='')}"
@@ -124,6 +129,6 @@ async def _send_query(
                 case h11.Data(data=data):
                     body += data
                     if len(body) > _RESPONSE_BYTES_MAX:
-                        return Answer(problem="the answer is too large for one number")
+                        return MetricValue(problem="the answer is too large for one number")
                 case h11.EndOfMessage() | h11.ConnectionClosed():
-                    return prometheus_answer(body)
+                    return parse_prometheus_response(body)

@@ -11,11 +11,11 @@ from dray.clock import Clock, sleep_in_step
 from dray.errors import DrayError
 from dray.log import Logger
 from dray.names import IdFactory
-from dray.scheduler.api.core.interfaces import LeaderMemory
-from dray.scheduler.leader.telling import store_told
+from dray.scheduler.api.core.interfaces import LeaderState
+from dray.scheduler.leader.event_commit import commit_with_events
 from dray.scheduler.planning.placement import PlacementRules
-from dray.scheduler.planning.rebalance import Advance, advanced, is_due
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.rebalance import RebalancingStep, advance_rebalancing, is_due
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import MOVES
@@ -24,9 +24,9 @@ from dray.scheduler.store.mirror import Mirror
 
 __all__ = ["Rebalancing"]
 
-EVERY_S: Final = 1.0
-FIRST_S: Final = 5.0  # by then a new leader has node reports, and has resumed stored moves
-SHARE: Final = 5  # in a large cluster, pause this many times as long as a step takes
+STEP_INTERVAL_S: Final = 1.0
+STARTUP_DELAY_S: Final = 5.0  # by then a new leader has node reports, and has resumed stored moves
+PAUSE_FACTOR: Final = 5  # in a large cluster, pause this many times as long as a step takes
 
 
 class Rebalancing:
@@ -38,7 +38,7 @@ class Rebalancing:
         *,
         store: Store,
         mirror: Mirror,
-        memory: Callable[[], LeaderMemory | None],
+        memory: Callable[[], LeaderState | None],
         ids: IdFactory,
         clock: Clock,
         log: Logger,
@@ -70,7 +70,7 @@ class Rebalancing:
 
     async def run(self) -> None:
         """Take one step after another until cancelled."""
-        pause_s = FIRST_S
+        pause_s = STARTUP_DELAY_S
         while True:
             await sleep_in_step(self._clock, pause_s)
             start_s = self._clock.monotonic_s()
@@ -78,7 +78,7 @@ class Rebalancing:
                 await self._step()
             except DrayError as error:
                 self._log.warning("nodes are not evened out", error=str(error))
-            pause_s = max(EVERY_S, SHARE * (self._clock.monotonic_s() - start_s))
+            pause_s = max(STEP_INTERVAL_S, PAUSE_FACTOR * (self._clock.monotonic_s() - start_s))
 
     async def _step(self) -> None:
         """Plan the next moves and store them. After a write conflict, the next step plans again."""
@@ -86,18 +86,21 @@ class Rebalancing:
         if memory is None or memory.tasks is None:
             return  # nothing was planned yet in this term
         observed, tasks = memory.observed, memory.tasks
-        if not is_due(Situation(snapshot, observed, now_unix_s, self._ids, {})):
+        if not is_due(PlanningContext(snapshot, observed, now_unix_s, self._ids, {})):
             return
 
-        def decide() -> Advance:
+        def decide() -> RebalancingStep:
             current_tasks = tasks.copy()
             current_tasks.update(snapshot)
-            return advanced(
-                Situation(snapshot, observed, now_unix_s, self._ids, current_tasks), self._fleet
+            return advance_rebalancing(
+                PlanningContext(snapshot, observed, now_unix_s, self._ids, current_tasks),
+                self._fleet,
             )
 
         loop = asyncio.get_running_loop()
         result = await loop.run_in_executor(self._executor, decide)
         if result.record != snapshot.moves:
             put = Put(MOVES, encode(result.record))
-            await store_told(self._store, snapshot, self._fence, now_unix_s, (put,), result.events)
+            await commit_with_events(
+                self._store, snapshot, self._fence, now_unix_s, (put,), result.events
+            )

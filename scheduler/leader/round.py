@@ -1,8 +1,8 @@
 """Runs the leader's scheduling loop; each round reconciles, places, commits and dispatches.
 
 A round is triggered by a store change, a node report, the wake-up time of the last plan, and every
-`FULL_EVERY_S` regardless. It plans from a snapshot of the whole state, so a missed wake-up only
-causes a delay. Planning runs in a worker thread, while the event loop keeps serving nodes.
+`FULL_ROUND_INTERVAL_S` regardless. It plans from a snapshot of the whole state, so a missed wake-up
+only causes a delay. Planning runs in a worker thread, while the event loop keeps serving nodes.
 """
 
 from __future__ import annotations
@@ -22,8 +22,13 @@ from dray.log import CanonicalLine, Logger, canonical_line
 from dray.model import Assignment, SlotKey, StoreRevision
 from dray.names import IdFactory
 from dray.retry import Backoff
-from dray.scheduler.api.core.events import EVENT_DRAFTS_MAX, EventDraft, appended, desired_events
-from dray.scheduler.leader.dispatch import Dispatch
+from dray.scheduler.api.core.events import (
+    EVENT_DRAFTS_MAX,
+    EventDraft,
+    desired_state_events,
+    event_puts,
+)
+from dray.scheduler.leader.dispatch import Dispatcher
 from dray.scheduler.leader.election.driver import LeaderTerm
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.streams import NodeStreams
@@ -40,30 +45,30 @@ from dray.scheduler.planning.reconcile import (
     VolumeRemoval,
     subject_of,
 )
-from dray.scheduler.planning.reconcile.project_removal import AGAIN_S
+from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S
 from dray.scheduler.planning.round.dirty_projects import DirtyProjects
 from dray.scheduler.planning.round.events import (
     condition_events,
     failure_event,
     leader_event,
-    pending_of,
+    pending_reasons_and_events,
     round_events,
 )
 from dray.scheduler.planning.round.failing_projects import FailingProjects
-from dray.scheduler.planning.round.fault_isolation import planned_in_parts
+from dray.scheduler.planning.round.failure_events import TaskFailureEvents, verdict_events
+from dray.scheduler.planning.round.fault_isolation import plan_with_fault_isolation
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round
 from dray.scheduler.planning.round.replaced_tasks import ReplacedTasks
 from dray.scheduler.planning.round.run_events import run_events
 from dray.scheduler.planning.round.steps import Step
-from dray.scheduler.planning.round.task_troubles import TaskTroubles, verdict_events
 from dray.scheduler.planning.round.transactions import (
     KEYS_MAX,
     Batch,
-    batches_of,
     fences_of,
-    joined,
+    merge_batches,
     operation_batches,
+    step_batches,
     verdict_batches,
 )
 from dray.scheduler.store.core.keys import LEADER, assignment_key
@@ -74,15 +79,17 @@ from dray.scheduler.store.mirror import Mirror
 from dray.tasks import first_of
 from dray.views import RoundStatus
 
-__all__ = ["DEBOUNCE_S", "FULL_EVERY_S", "Rounds"]
+__all__ = ["DEBOUNCE_S", "FULL_ROUND_INTERVAL_S", "SchedulingLoop"]
 
 DEBOUNCE_S: Final = 0.02  # after a round; changes within this time are planned together
-FULL_EVERY_S: Final = 60.0  # how often all projects are planned, changed or not
-FULL_SHARE: Final = 20  # in a large cluster, pause this many times as long as a full round takes
+FULL_ROUND_INTERVAL_S: Final = 60.0  # how often all projects are planned, changed or not
+FULL_ROUND_PAUSE_FACTOR: Final = (
+    20  # in a large cluster, pause this many times as long as a full round takes
+)
 CONFLICTS_MAX: Final = 5  # of one round; the next one starts from the same state
-CATCH_UP_S: Final = 2.0  # for the mirror to reach the revision of a conflict
+CATCH_UP_TIMEOUT_S: Final = 2.0  # for the mirror to reach the revision of a conflict
 # After failed rounds: longer than a round takes, but a short delay for a pending slot.
-FAILED_PAUSE: Final = Backoff(first_s=0.5, max_s=2.0)
+FAILURE_BACKOFF: Final = Backoff(first_s=0.5, max_s=2.0)
 
 
 class _End(enum.Enum):
@@ -110,7 +117,7 @@ class _Outcome:
     pins: dict[VolumeKey, VolumePin] = field(default_factory=dict)
 
 
-class Rounds:
+class SchedulingLoop:
     """The scheduling loop of one leader term."""
 
     def __init__(
@@ -161,7 +168,7 @@ class Rounds:
         self._fleet = NodeColumns(rules)
         self._dirty = DirtyProjects()
         self._failing_projects = FailingProjects()
-        self._troubles = TaskTroubles()
+        self._troubles = TaskFailureEvents()
         self.replaced = ReplacedTasks()
         self._problems: tuple[str, ...] = ()
         self._full_at_s = 0.0  # when all projects are due; infinite: they are being planned
@@ -169,7 +176,7 @@ class Rounds:
         self._scope = Scope({}, frozenset())
         self._batches: list[Batch] = []
         self._reported_steps = 0  # steps of this round whose events are drafted
-        self._dispatch = Dispatch(streams, clock)
+        self._dispatch = Dispatcher(streams, clock)
         self._seen = StoreRevision(-1)
         # A plan from before the election, or from before the last commit, would do things twice.
         self._committed_revision = StoreRevision(term.epoch.create_revision)
@@ -224,7 +231,7 @@ class Rounds:
                     self._log.error("round failed", error=str(error), error_code=error.code.name)
                 # A round that wrote something made progress: the store works, if unreliably.
                 failures = 1 if self._committed_revision > written else failures + 1
-                await self._clock.sleep(FAILED_PAUSE.step_s(failures))
+                await self._clock.sleep(FAILURE_BACKOFF.step_s(failures))
                 reason = "last round failed"
                 continue
             failures = 0
@@ -235,7 +242,7 @@ class Rounds:
         """Wait for a reason for the next round, and return it."""
         if self._dirty.has_more:
             return "more"
-        pause_s = FULL_EVERY_S
+        pause_s = FULL_ROUND_INTERVAL_S
         if self._wake_at_unix_s is not None:
             pause_s = min(pause_s, max(0.0, self._wake_at_unix_s - self._clock.unix_s()))
         done = await first_of(
@@ -275,7 +282,7 @@ class Rounds:
             timed = planned.plan.timed
             self._dirty.done(self._scope, planned.waiting, planned.left, timed=timed)
             if self._full_at_s == math.inf and not self._dirty.is_sweeping:
-                pause_s = max(FULL_EVERY_S, FULL_SHARE * self._full_took_s)
+                pause_s = max(FULL_ROUND_INTERVAL_S, FULL_ROUND_PAUSE_FACTOR * self._full_took_s)
                 self._full_at_s = self._clock.monotonic_s() + pause_s
         self._metrics.observe_round(status)
         self._on_news(status)
@@ -301,7 +308,7 @@ class Rounds:
                 ids=self._ids,
                 scope=scope,
             )
-            batches = batches_of(stored, planned.steps, self._term.epoch, keys_max=self._keys_max)
+            batches = step_batches(stored, planned.steps, self._term.epoch, keys_max=self._keys_max)
             return planned, list(batches)
 
         start_s = self._clock.monotonic_s()
@@ -310,7 +317,7 @@ class Rounds:
             due = self._dirty.scope(snapshot, observed, is_full=is_full, is_time=is_time)
             included = self._failing_projects.without(due, snapshot, start_s)
             suspects = self._failing_projects.suspects
-            parts = planned_in_parts(plan_part, snapshot, included, suspects)
+            parts = plan_with_fault_isolation(plan_part, snapshot, included, suspects)
             return (due, included, list(self._node_problems(snapshot, observed)), *parts)
 
         loop = asyncio.get_running_loop()
@@ -351,7 +358,7 @@ class Rounds:
         """Write verdicts, then steps, then events; send nodes what is written at once."""
         snapshot = planned.snapshot
         verdicts = verdict_batches(snapshot, planned.plan.verdicts)
-        for batch in joined(verdicts, self._batches):
+        for batch in merge_batches(verdicts, self._batches):
             if (end := await self._write(planned, batch, outcome)) is not _End.DONE:
                 return end
         if (end := await self._remove_volumes(planned)) is not _End.DONE:
@@ -366,7 +373,11 @@ class Rounds:
         now_s = self._clock.monotonic_s()
         removals = planned.plan.removals
         known = self._removed_at_s
-        due = [removal for removal in removals if now_s - known.get(removal, -math.inf) >= AGAIN_S]
+        due = [
+            removal
+            for removal in removals
+            if now_s - known.get(removal, -math.inf) >= VOLUME_REMOVAL_RETRY_S
+        ]
         if due:
             response = await self._commit_txn(
                 Txn(fences_of(planned.snapshot, self._term.fence), ())
@@ -438,9 +449,9 @@ class Rounds:
         return _End.DEPOSED
 
     async def _catch_up(self, revision: StoreRevision) -> None:
-        """Wait at most `CATCH_UP_S` until the mirror reaches a revision."""
+        """Wait at most `CATCH_UP_TIMEOUT_S` until the mirror reaches a revision."""
         try:
-            async with asyncio.timeout(CATCH_UP_S):
+            async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
                 await self._mirror.wait_revision(revision)
         except TimeoutError:
             self._log.warning("mirror is behind", revision=revision)
@@ -450,7 +461,7 @@ class Rounds:
         snapshot = planned.snapshot
         drafts = [*self._drafts]
         if self._previous_snapshot is not None:
-            drafts += desired_events(self._previous_snapshot, snapshot)
+            drafts += desired_state_events(self._previous_snapshot, snapshot)
             drafts += verdict_events(self._previous_snapshot, snapshot)
             drafts += run_events(self._previous_snapshot, snapshot)
         drafts += condition_events(snapshot, self._streams.take_changes())
@@ -459,13 +470,13 @@ class Rounds:
         fresh_steps = outcome.steps[self._reported_steps :]
         self._reported_steps = len(outcome.steps)
         drafts += round_events(planned, fresh_steps[:EVENT_DRAFTS_MAX])
-        pending, fresh = pending_of(planned, self._pending)
+        pending, fresh = pending_reasons_and_events(planned, self._pending)
         if _have_all_nodes_connected(planned):
             drafts += fresh
             self._pending = {**self._still_pending(snapshot), **pending}
         self._previous_snapshot = snapshot
         self._drafts = drafts[-EVENT_DRAFTS_MAX:]
-        puts = appended(
+        puts = event_puts(
             snapshot.events,
             self._drafts,
             now_unix_s=self._clock.unix_s(),

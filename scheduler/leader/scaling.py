@@ -16,13 +16,19 @@ from dray.clock import Clock
 from dray.errors import DrayError
 from dray.log import Logger
 from dray.model import ServiceKey, ServiceModeKind, ServiceRecord, StoreRevision
-from dray.scheduler.api.core.interfaces import LeaderMemory, RelayBroker
+from dray.scheduler.api.core.interfaces import LeaderState, RelayBroker
 from dray.scheduler.leader.election.driver import LeaderTerm
-from dray.scheduler.leader.scaling_questions import Questions
+from dray.scheduler.leader.external_metrics import ExternalMetrics
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.damage import damage_of
 from dray.scheduler.planning.round.transactions import fences_of, operation_batches
-from dray.scheduler.planning.scaling import Course, decide, described, serving_task, wishes_of
+from dray.scheduler.planning.scaling import (
+    ScalingState,
+    decide_replicas,
+    describe_recommendation,
+    recommend_replicas,
+    serving_task,
+)
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import scaling_key
 from dray.scheduler.store.core.records import ScalingVerdict
@@ -31,9 +37,9 @@ from dray.scheduler.store.interface import Committed, Delete, Operation, Put, St
 from dray.scheduler.store.mirror import Mirror
 from dray.views import ScalingWish, ServiceScaling
 
-__all__ = ["EVERY_S", "ScalingLoop"]
+__all__ = ["POLL_INTERVAL_S", "ScalingLoop"]
 
-EVERY_S: Final = 5.0  # the interval at which nodes report task usage
+POLL_INTERVAL_S: Final = 5.0  # the interval at which nodes report task usage
 _SERVICES_PER_YIELD: Final = 50  # services between yields to the event loop
 
 
@@ -46,7 +52,7 @@ class ScalingLoop:
         *,
         store: Store,
         mirror: Mirror,
-        memory: Callable[[], LeaderMemory | None],
+        memory: Callable[[], LeaderState | None],
         relays: RelayBroker,
         prometheus_hosts: Sequence[str] = (),
         on_news: Callable[[Mapping[ServiceKey, ServiceScaling]], None],
@@ -73,15 +79,15 @@ class ScalingLoop:
         self._on_news = on_news
         self._clock = clock
         self._log = log
-        self._external_metrics = Questions(relays, clock, prometheus_hosts)
-        self._scaling_states: dict[ServiceKey, Course] = {}
+        self._external_metrics = ExternalMetrics(relays, clock, prometheus_hosts)
+        self._scaling_states: dict[ServiceKey, ScalingState] = {}
         self._written = StoreRevision(0)
 
     async def run(self) -> None:
-        """Evaluate all autoscaled services every `EVERY_S` until cancelled."""
+        """Evaluate all autoscaled services every `POLL_INTERVAL_S` until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
-                await self._clock.sleep(EVERY_S)
+                await self._clock.sleep(POLL_INTERVAL_S)
                 try:
                     await self._scale_services(group)
                 except DrayError as error:
@@ -92,7 +98,7 @@ class ScalingLoop:
         snapshot, memory = self._mirror.snapshot, self._memory()
         if memory is None or memory.tasks is None:
             return  # nothing was planned yet in this term
-        courses: dict[ServiceKey, Course] = {}
+        courses: dict[ServiceKey, ScalingState] = {}
         statuses: dict[ServiceKey, ServiceScaling] = {}
         operations: dict[str, Operation] = {
             delete.key: delete for delete in _stale_decisions(snapshot)
@@ -107,11 +113,13 @@ class ScalingLoop:
             neighbour = partial(_serving_task_of, snapshot, memory, key.project)
             answers = self._external_metrics.answers(key, bounds, serving, neighbour, group)
             traffic = memory.traffic
-            per_s = traffic.of_service(key) if traffic.passed_s and bounds.requests_target else None
-            recommendations = wishes_of(
+            per_s = (
+                traffic.service_logs(key) if traffic.passed_s and bounds.requests_target else None
+            )
+            recommendations = recommend_replicas(
                 record, tasks, observed, memory.usage, answers, per_s, self._clock.unix_s()
             )
-            course = decide(
+            course = decide_replicas(
                 bounds,
                 replicas,
                 recommendations,
@@ -142,7 +150,7 @@ class ScalingLoop:
         recommendations: tuple[ScalingWish, ...],
     ) -> Put:
         """Log a scaling decision, and return the write that stores it."""
-        reason = "; ".join(map(described, recommendations))
+        reason = "; ".join(map(describe_recommendation, recommendations))
         self._log.info(
             "service scaled",
             project=key.project,
@@ -164,7 +172,7 @@ class ScalingLoop:
 
 
 def _serving_task_of(
-    snapshot: Snapshot, memory: LeaderMemory, project: str, name: str
+    snapshot: Snapshot, memory: LeaderState, project: str, name: str
 ) -> AssignedTask | None:
     """Return a serving task of a service; None if it has none.
 

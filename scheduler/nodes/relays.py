@@ -34,10 +34,10 @@ from dray.views import (
     UsageHistory,
 )
 
-__all__ = ["RELAYS_MAX", "RELAY_OPENS_WITHIN_S", "NodeRelay", "Relays"]
+__all__ = ["RELAYS_MAX", "RELAY_OPEN_TIMEOUT_S", "NodeRelay", "Relays"]
 
 RELAYS_MAX: Final = 512  # open at once on this scheduler
-RELAY_OPENS_WITHIN_S: Final = 5.0
+RELAY_OPEN_TIMEOUT_S: Final = 5.0
 
 
 class NodeRelay:
@@ -192,11 +192,11 @@ class Relays:
 
     async def _wait_until_open(self, relay: NodeRelay) -> None:
         try:
-            async with asyncio.timeout(RELAY_OPENS_WITHIN_S):
+            async with asyncio.timeout(RELAY_OPEN_TIMEOUT_S):
                 await relay.opened()
         except TimeoutError:
             raise Unavailable(
-                f"node {relay.node_id} did not open the relay within {RELAY_OPENS_WITHIN_S:g} s",
+                f"node {relay.node_id} did not open the relay within {RELAY_OPEN_TIMEOUT_S:g} s",
                 hint="the node is busy or cannot reach this scheduler a second time; try again",
             ) from None
 

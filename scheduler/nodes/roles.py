@@ -24,9 +24,9 @@ from dray.scheduler.store.core.keys import LEADER, node_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
 
-__all__ = ["KEPT_S", "Roles", "keep_roles", "scheduler_hosts"]
+__all__ = ["MANAGER_ROLE_GRACE_S", "RoleTracker", "scheduler_hosts", "sync_node_roles"]
 
-KEPT_S: Final = 3600.0
+MANAGER_ROLE_GRACE_S: Final = 3600.0
 """How long a node stays a manager without a scheduler, measured within one leader term.
 
 Longer than a host upgrade, reboot or repair. Nothing waits for it: to move tasks, drain the node.
@@ -36,7 +36,7 @@ _POLL_INTERVAL_S: Final = 0.5
 _RECHECK_INTERVAL_S: Final = 10.0  # how soon an expired grace period is noticed
 
 
-class Roles:
+class RoleTracker:
     """Finds nodes whose role has changed, by comparing successive snapshots."""
 
     def __init__(self) -> None:
@@ -87,7 +87,7 @@ class Roles:
             return True
         if not record.is_manager or self._sole_node_id == node_id:
             return False
-        return now_s - self._no_scheduler_since_s.setdefault(node_id, now_s) < KEPT_S
+        return now_s - self._no_scheduler_since_s.setdefault(node_id, now_s) < MANAGER_ROLE_GRACE_S
 
 
 def scheduler_hosts(snapshot: Snapshot) -> set[str]:
@@ -102,7 +102,7 @@ def scheduler_hosts(snapshot: Snapshot) -> set[str]:
     return hosts
 
 
-async def keep_roles(
+async def sync_node_roles(
     store: Store,
     snapshot_now: Callable[[], Snapshot],
     streams: NodeStreams,
@@ -110,7 +110,7 @@ async def keep_roles(
     log: Logger,
 ) -> None:
     """Write the role of each node whenever it changes, until cancelled."""
-    roles = Roles()
+    roles = RoleTracker()
     fence = Compare(
         LEADER, CompareField.CREATE_REVISION, StoreRevision(streams.epoch.create_revision)
     )

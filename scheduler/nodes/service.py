@@ -42,35 +42,40 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId, TaskId, id_bytes, id_text
 from dray.scheduler.access.callers import Callers
-from dray.scheduler.access.core.authorities import id_of, in_use
+from dray.scheduler.access.core.ca_rotation import active_cas, ca_id_of
 from dray.scheduler.api.core.interfaces import Leadership
-from dray.scheduler.nodes.core.admission import Registration, foreign, refusal, registration
-from dray.scheduler.nodes.core.assignment_push import assignment_push
+from dray.scheduler.nodes.core.admission import (
+    Registration,
+    check_cluster_id,
+    check_hello,
+    find_or_register,
+)
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.nodes.core.image_sources import image_sources
-from dray.scheduler.nodes.fair_turns import Turns
+from dray.scheduler.nodes.gossip_key_retirement import retire_gossip_keys
 from dray.scheduler.nodes.image_copies import ImageCopies
-from dray.scheduler.nodes.move_notice import tell_move
-from dray.scheduler.nodes.old_keys import retire_keys
-from dray.scheduler.nodes.relays import RELAY_OPENS_WITHIN_S, Relays
-from dray.scheduler.nodes.roles import keep_roles
+from dray.scheduler.nodes.loop_throttle import LoopThrottle
+from dray.scheduler.nodes.migration_notice import announce_migration
+from dray.scheduler.nodes.relays import RELAY_OPEN_TIMEOUT_S, Relays
+from dray.scheduler.nodes.roles import sync_node_roles
 from dray.scheduler.nodes.streams import Link, NodeStreams
-from dray.scheduler.planning.catch import attempted
+from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.store.core.keys import removed_node_key
 from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Conflict, Store, Txn
 
-__all__ = ["HELLO_WITHIN_S", "NodeService", "SchedulerIdentity"]
+__all__ = ["HELLO_TIMEOUT_S", "NodeService", "SchedulerIdentity"]
 
-HELLO_WITHIN_S: Final = 5.0
-WRITE_WITHIN_S: Final = 30.0  # a node that does not read for this long is disconnected
-ELECTION_WITHIN_S: Final = 2.0  # a node waits here this long for the next leader
-ELECTION_LOOK_S: Final = 0.1
-CONFIGURE_EVERY_S: Final = 0.5
+HELLO_TIMEOUT_S: Final = 5.0
+WRITE_TIMEOUT_S: Final = 30.0  # a node that does not read for this long is disconnected
+ELECTION_WAIT_TIMEOUT_S: Final = 2.0  # a node waits here this long for the next leader
+ELECTION_POLL_INTERVAL_S: Final = 0.1
+CONFIGURE_INTERVAL_S: Final = 0.5
 REGISTER_TRIES_MAX: Final = 5
 ADMISSIONS_MAX: Final = 32  # nodes that are registered and welcomed at once
 SEEDS_MAX: Final = 16
-REMOVED_MAX: Final = 1_000  # nodes removed in this term that others are told about
+REMOVED_NODES_MAX: Final = 1_000  # nodes removed in this term that others are told about
 
 ReadContent: TypeAlias = Callable[[str, ContentRef], Awaitable[ContentRecord]]
 """Reads the content of a project, decrypted.
@@ -131,7 +136,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         self._clock = clock
         self._log = log
         self._streams: NodeStreams | None = None
-        self._turns = Turns()
+        self._turns = LoopThrottle()
         self._admissions = asyncio.Semaphore(ADMISSIONS_MAX)
         self._nodes: Mapping[NodeId, NodeRecord] = {}
         self._registered: frozenset[NodeId] = frozenset()
@@ -197,11 +202,15 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         async with asyncio.TaskGroup() as group:
             group.create_task(streams.run(), name="judge-nodes")
             group.create_task(self._configure(streams), name="configure-nodes")
-            retiring = retire_keys(self._store, self._snapshot, streams, self._clock, self._log)
+            retiring = retire_gossip_keys(
+                self._store, self._snapshot, streams, self._clock, self._log
+            )
             group.create_task(retiring, name="retire-keys")
-            moving = tell_move(self._store, self._snapshot, streams, self._clock, self._log)
+            moving = announce_migration(
+                self._store, self._snapshot, streams, self._clock, self._log
+            )
             group.create_task(moving, name="tell-move")
-            roles = keep_roles(self._store, self._snapshot, streams, self._clock, self._log)
+            roles = sync_node_roles(self._store, self._snapshot, streams, self._clock, self._log)
             group.create_task(roles, name="keep-roles")
 
     def _current_streams(self) -> NodeStreams:
@@ -227,11 +236,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
         hello = await self._read_hello(context)
         if not isinstance(hello, m.Refused):
-            hello = self._proven(hello, context)
+            hello = self._authenticate_hello(hello, context)
         if isinstance(hello, m.Refused):
             await self._write(context, hello, None)
             return
-        streams = self._streams or await self._elected(hello)
+        streams = self._streams or await self._wait_for_election(hello)
         if streams is None:
             await self._write(context, self._not_leader(), None)
             return
@@ -247,7 +256,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             return
         opened.host = _host_of(context)
         try:
-            await self._carry(context, opened, streams)
+            await self._pump_messages(context, opened, streams)
         finally:
             streams.closed(opened)
 
@@ -265,17 +274,17 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         original = await streams.find_original(node_id, request.boot_id, _host_of(context))
         return node_pb2.CheckIdentityResponse(original_address=original)
 
-    async def _elected(self, hello: m.Hello) -> NodeStreams | None:
+    async def _wait_for_election(self, hello: m.Hello) -> NodeStreams | None:
         """Hold a node's call until an election ends; return the streams if this scheduler won.
 
         It waits while there is no leader, or the node finds the leader's host silent.
         """
         with contextlib.suppress(TimeoutError, Unavailable):
-            async with asyncio.timeout(ELECTION_WITHIN_S):
+            async with asyncio.timeout(ELECTION_WAIT_TIMEOUT_S):
                 while self._streams is None and self._has_lost_leader(hello):
                     newer = StoreRevision(self._snapshot().revision + 1)
                     with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(ELECTION_LOOK_S):
+                        async with asyncio.timeout(ELECTION_POLL_INTERVAL_S):
                             await self._wait_revision(newer)
         return self._streams
 
@@ -292,7 +301,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             admitted = await self._admit(hello, streams)
             if not isinstance(admitted, m.Refused | m.NotLeader):
                 async with self._turns:
-                    push = assignment_push(self._snapshot(), hello.node.node_id)
+                    push = build_assignment_push(self._snapshot(), hello.node.node_id)
                     welcome = self._welcome(admitted, hello, streams)
                     return streams.open(hello, welcome, push)
         except Unavailable:  # the term has ended, or the mirror is resyncing
@@ -307,12 +316,12 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     async def _read_hello(self, context: Any) -> m.Hello | m.Refused:
         try:
-            async with asyncio.timeout(HELLO_WITHIN_S):
+            async with asyncio.timeout(HELLO_TIMEOUT_S):
                 request = await context.read()
             hello = None if request is grpc.aio.EOF else UP.from_proto(request)
             if isinstance(hello, m.Hello):
                 cluster_id = id_text(request.cluster_id) if request.cluster_id else ""
-                return foreign(hello, cluster_id, self._snapshot().cluster) or hello
+                return check_cluster_id(hello, cluster_id, self._snapshot().cluster) or hello
         except InvalidRequest as error:
             return m.Refused(m.RefusedReason.PROTOCOL, str(error), retry_after_s=30.0)
         except TimeoutError:
@@ -324,7 +333,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Whether the cluster has a CA, so that nodes are authenticated."""
         return self._callers is not None and self._callers.has_authority
 
-    def _proven(self, hello: m.Hello, context: Any) -> m.Hello | m.Refused:
+    def _authenticate_hello(self, hello: m.Hello, context: Any) -> m.Hello | m.Refused:
         """Return the Hello, or a refusal if the caller is not the node that it names."""
         try:
             self._check_caller(context, hello.node.node_id)
@@ -355,9 +364,9 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             return m.NotLeader()  # the store is unavailable: the node retries
         for _ in range(REGISTER_TRIES_MAX):
             snapshot = self._snapshot()
-            refused = refusal(hello, snapshot.cluster, streams.epoch, self._identity.version)
+            refused = check_hello(hello, snapshot.cluster, streams.epoch, self._identity.version)
             now_unix_s = self._clock.unix_s()
-            result = refused or registration(
+            result = refused or find_or_register(
                 hello,
                 snapshot,
                 now_unix_s,
@@ -415,7 +424,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         except TimeoutError:
             return
 
-    async def _carry(self, context: Any, link: Link, streams: NodeStreams) -> None:
+    async def _pump_messages(self, context: Any, link: Link, streams: NodeStreams) -> None:
         """Carry messages both ways until one side ends the stream."""
         async with asyncio.TaskGroup() as group:
             reading = group.create_task(self._read_all(context, link, streams), name="read")
@@ -426,7 +435,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Handle a node's messages until it ends the stream; unreadable ones are skipped."""
         while (request := await context.read()) is not grpc.aio.EOF:
             async with self._turns:
-                error = attempted(partial(_receive, streams, link, request))
+                error = call_catching_errors(partial(_receive, streams, link, request))
                 if error is not None:
                     streams.unread(link, error)
         streams.closed(link)
@@ -435,7 +444,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         while (message := await link.next()) is not None:
             is_last = isinstance(message, m.Refused | m.NotLeader)
             try:
-                async with asyncio.timeout(WRITE_WITHIN_S):
+                async with asyncio.timeout(WRITE_TIMEOUT_S):
                     await self._write(context, message, None if is_last else epoch)
             except TimeoutError:
                 self._log.warning("node does not read its stream", reason="disconnected")
@@ -490,7 +499,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Return the ids of the CAs that nodes should trust, the signing one first."""
         if not self._has_authority or snapshot.authority is None:
             return ()
-        return tuple(map(id_of, in_use(snapshot.authority, self._clock.unix_s())))
+        return tuple(map(ca_id_of, active_cas(snapshot.authority, self._clock.unix_s())))
 
     async def _configure(self, streams: NodeStreams) -> None:
         """Send nodes their configuration whenever something of it has changed."""
@@ -499,7 +508,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         registered: frozenset[NodeId] = frozenset()
         removed: tuple[NodeId, ...] = ()
         while True:
-            await sleep_in_step(self._clock, CONFIGURE_EVERY_S)
+            await sleep_in_step(self._clock, CONFIGURE_INTERVAL_S)
             try:
                 snapshot = self._snapshot()
             except Unavailable:  # the mirror is resyncing
@@ -517,7 +526,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             ):
                 last_sent = (snapshot, connected, authorities)
                 gone = sorted(registered - snapshot.nodes.keys())
-                removed = (*removed, *gone)[-REMOVED_MAX:]
+                removed = (*removed, *gone)[-REMOVED_NODES_MAX:]
                 registered = frozenset(snapshot.nodes)
                 schedulers = _scheduler_addresses(snapshot)
                 for node_id in connected:
@@ -580,7 +589,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Carry one call of a user to the node; see node.proto."""
         del request_iterator
         try:
-            async with asyncio.timeout(RELAY_OPENS_WITHIN_S):
+            async with asyncio.timeout(RELAY_OPEN_TIMEOUT_S):
                 request = await context.read()
             if request is grpc.aio.EOF or request.WhichOneof("message") != "hello":
                 raise InvalidRequest("the first message must be a RelayHello")

@@ -39,33 +39,35 @@ from dray.node_messages import (
 from dray.scheduler.nodes.core.observations import ConditionChange, Observations
 from dray.scheduler.nodes.core.outbox import Outbox
 from dray.scheduler.nodes.core.sessions import (
-    TICK_S,
+    TICK_INTERVAL_S,
     Assigned,
-    Changed,
     Closed,
+    ConditionsChanged,
     Effect,
     EndStream,
     Event,
-    Judged,
     Opened,
-    Push,
     Received,
+    RoundNeeded,
+    SendAssignment,
+    SendMessage,
     Sessions,
-    Tell,
     Ticked,
 )
 from dray.scheduler.nodes.core.traffic import TrafficRates
-from dray.scheduler.nodes.granting import Granting
+from dray.scheduler.nodes.lease_granter import SingletonLeaseGranter
 from dray.tasks import first_of
 
 __all__ = ["CHANGES_KEPT_MAX", "Link", "NodeStreams"]
 
-TICK_SHARE: Final = 4.0  # pause this many times as long as a tick takes, for large clusters
+TICK_PAUSE_FACTOR: Final = 4.0  # pause this many times as long as a tick takes, for large clusters
 TICK_MAX_S: Final = 0.3
-CALM_S: Final = 1.0  # while every node is ready; bounds the delay in noticing a removal
-ORIGINAL_TIMEOUT_S: Final = 3.0  # for a node to show that it runs; below the timeout of a Hello
+IDLE_TICK_INTERVAL_S: Final = (
+    1.0  # while every node is ready; bounds the delay in noticing a removal
+)
+CLONE_CHECK_TIMEOUT_S: Final = 3.0  # for a node to show that it runs; below the timeout of a Hello
 CLOCK_STEP_S: Final = 10.0  # a smaller change of the wall clock is not treated as a step
-UNREAD_LENGTH_MAX: Final = 200  # characters of the error of an unreadable report
+DECODE_ERROR_CHARS_MAX: Final = 200  # characters of the error of an unreadable report
 CHANGES_KEPT_MAX: Final = 20_000  # changes of condition that no round has taken yet
 
 
@@ -147,7 +149,7 @@ class NodeStreams:
         self.epoch = epoch
         started_s = clock.monotonic_s()
         self.observations = Observations(started_s, expected)
-        self.granting = Granting(self.observations, started_s, clock)
+        self.granting = SingletonLeaseGranter(self.observations, started_s, clock)
         self._sessions = Sessions(self.observations, started_s)
         self._clock = clock
         self._log = log
@@ -167,18 +169,20 @@ class NodeStreams:
             start_s = self._clock.monotonic_s()
             self.tick()
             took_s = self._clock.monotonic_s() - start_s
-            if self._sessions.is_calm:
+            if self._sessions.is_stable:
                 await self._wait_while_idle()
             else:
-                await self._clock.sleep(min(max(TICK_S, TICK_SHARE * took_s), TICK_MAX_S))
+                await self._clock.sleep(
+                    min(max(TICK_INTERVAL_S, TICK_PAUSE_FACTOR * took_s), TICK_MAX_S)
+                )
 
     async def _wait_while_idle(self) -> None:
-        """Wait for `CALM_S`, or until something is to be judged."""
+        """Wait for `IDLE_TICK_INTERVAL_S`, or until something is to be judged."""
         self._tick_needed.clear()
-        await first_of(sleep_in_step(self._clock, CALM_S), self._tick_needed.wait())
+        await first_of(sleep_in_step(self._clock, IDLE_TICK_INTERVAL_S), self._tick_needed.wait())
 
     def tick(self) -> None:
-        """Update what changes with time alone; due every `TICK_S`."""
+        """Update what changes with time alone; due every `TICK_INTERVAL_S`."""
         now_unix_s = self.read_clock()
         self.observations.forget_clones(now_unix_s)
         self._handle(Ticked(self._registered(), now_unix_s))
@@ -237,7 +241,7 @@ class NodeStreams:
             return ""
         link.activity.clear()
         link.put(Ping(0))  # the pings of `Sessions` count from 1
-        await first_of(link.activity.wait(), self._clock.sleep(ORIGINAL_TIMEOUT_S))
+        await first_of(link.activity.wait(), self._clock.sleep(CLONE_CHECK_TIMEOUT_S))
         if not link.activity.is_set() or self._link(node_id) is not link:
             return ""
         message = (
@@ -260,8 +264,8 @@ class NodeStreams:
     def unread(self, link: Link, error: Exception) -> None:
         """Note that a message of a node cannot be read; it is skipped, and the stream continues."""
         node_id = self._sessions.node_of(link.stream)
-        why = " ".join(str(error).split())[:UNREAD_LENGTH_MAX] or type(error).__name__
-        if node_id is None or not self.observations.note_unread(node_id, why):
+        why = " ".join(str(error).split())[:DECODE_ERROR_CHARS_MAX] or type(error).__name__
+        if node_id is None or not self.observations.note_unreadable_report(node_id, why):
             return
         self._log.error("report cannot be read", node_id=node_id, exc_info=error)
         self._changed.set()
@@ -389,18 +393,18 @@ class NodeStreams:
 
     def _perform(self, effect: Effect) -> None:
         match effect:
-            case Tell(stream, message):
+            case SendMessage(stream, message):
                 if stream in self._links:
                     self._links[stream].put(message)
-            case Push(stream, push):
+            case SendAssignment(stream, push):
                 if stream in self._links:
                     self._links[stream].put_assignment(push)
             case EndStream(stream, message):
                 if stream in self._links:
                     self._links[stream].end(message)
-            case Changed():
+            case RoundNeeded():
                 self._changed.set()
-            case Judged(changes):
+            case ConditionsChanged(changes):
                 self._record_changes(changes)
 
     def _record_changes(self, changes: tuple[ConditionChange, ...]) -> None:

@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
-__all__ = ["attempted"]
+__all__ = ["call_catching_errors"]
 
 _T = TypeVar("_T")
 
 
-def attempted(call: Callable[[], _T]) -> _T | Exception:
+def call_catching_errors(call: Callable[[], _T]) -> _T | Exception:
     """Return the result of a call, or the error that it raises."""
     try:
         return call()

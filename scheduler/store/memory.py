@@ -138,7 +138,7 @@ class MemoryData:
         }
         self.revision = self.compacted = backup.revision
         for watch in self._watches:
-            watch.see_restored()
+            watch.note_restore()
         self._wake()
 
     # --- calls of clients ---
@@ -196,7 +196,7 @@ class MemoryData:
         if revision > self.revision:
             raise InvalidRequest(f"the store has not reached revision {revision}")
         for watch in self._watches:
-            watch.take_news()
+            watch.buffer_changes()
         self.compacted = max(self.compacted, revision)
         del self._history[: self._position_after(self.compacted)]
         self._wake()
@@ -430,14 +430,14 @@ class _MemoryWatch(AsyncIterator[Changes]):
         while not self._is_ended:
             self.news.clear()
             if not self._client.is_cut_off:
-                self.take_news()
+                self.buffer_changes()
                 if self._ready:
                     return self._ready.popleft()
                 self._check_history()
             await self.news.wait()
         raise StopAsyncIteration
 
-    def take_news(self) -> None:
+    def buffer_changes(self) -> None:
         """Buffer new changes up to the limit, unless partitioned or already compacted."""
         data = self._data
         is_known = data.compacted <= self._after <= data.revision and not self._is_ahead
@@ -454,7 +454,7 @@ class _MemoryWatch(AsyncIterator[Changes]):
                 self._ready.append(Changes(changes.revision, matching))
         self._after = data.revision
 
-    def see_restored(self) -> None:
+    def note_restore(self) -> None:
         """Note that the store went back to an older state."""
         self._is_ahead = self._after > self._data.revision
 

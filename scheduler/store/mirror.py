@@ -23,9 +23,9 @@ from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from dray.log import Logger
 from dray.model import Assignment, StoreRevision
 from dray.retry import Backoff
-from dray.scheduler.store.core.fold import Decoded, View, decode_change
 from dray.scheduler.store.core.keys import MOVED, ROOT, Kind, ParsedKey
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.tables import DecodedChange, StoreTables, decode_change
 from dray.scheduler.store.interface import Change, Changes, Compacted, Store
 
 __all__ = ["NO_CLUSTER_HINT", "Mirror"]
@@ -59,7 +59,7 @@ class Mirror:
         self._clock = clock
         self._rng = rng
         self._log = log
-        self._view = View()
+        self._view = StoreTables()
         self._revision = StoreRevision(0)
         self._changed = asyncio.Event()
         self._restore_detected = asyncio.Event()
@@ -159,7 +159,7 @@ class Mirror:
                 reason=f"{before} was seen before",
                 hint="etcd was restored from a backup",
             )
-            self._publish(View(), StoreRevision(0))
+            self._publish(StoreTables(), StoreRevision(0))
             self._restore_detected.set()
 
     async def run(self) -> None:
@@ -190,7 +190,7 @@ class Mirror:
         self._restore_detected.clear()
         listing = await self._store.list(ROOT)
         changes = tuple(Change(item.key, item) for item in listing.items)
-        view = View()
+        view = StoreTables()
         view.apply(await self._decode(changes))
         if not view.has_cluster:
             is_gone = any(item.key == MOVED for item in listing.items)
@@ -229,13 +229,13 @@ class Mirror:
         if not self._restore_detected.is_set():
             self._view.apply(decoded)
             if not self._view.has_cluster:
-                self._publish(View(), StoreRevision(0))
+                self._publish(StoreTables(), StoreRevision(0))
                 raise _migrated_error()
             self._publish(self._view, changes.revision)
 
-    async def _decode(self, changes: tuple[Change, ...]) -> list[Decoded]:
+    async def _decode(self, changes: tuple[Change, ...]) -> list[DecodedChange]:
         """Decode values, yielding to other tasks in between."""
-        result: list[Decoded] = []
+        result: list[DecodedChange] = []
         turn_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
         for change in changes:
             decoded = self._take_expected(change) or decode_change(change)
@@ -248,23 +248,23 @@ class Mirror:
                 turn_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
         return result
 
-    def _log_damage(self, change: Decoded) -> None:
+    def _log_damage(self, change: DecodedChange) -> None:
         """Log a value that cannot be read, once per write."""
         revision = change.item.mod_revision if change.item else StoreRevision(0)
         if self._logged_damage.get(change.name) != revision:
             self._logged_damage[change.name] = revision
             self._log.error("stored value damaged", reason=change.damage, revision=revision)
 
-    def _take_expected(self, change: Change) -> Decoded | None:
+    def _take_expected(self, change: Change) -> DecodedChange | None:
         """Return a change that `expect` announced; None if it did not, or the bytes differ."""
         value, assignment = self._expected.pop(change.key, (b"", None))
         if assignment is None or change.item is None or change.item.value != value:
             return None
         key = ParsedKey(Kind.ASSIGNMENT, (assignment.node_id,))
         updated = replace(assignment, mod_revision=change.item.mod_revision)
-        return Decoded(key, change.key, change.item, updated)
+        return DecodedChange(key, change.key, change.item, updated)
 
-    def _publish(self, view: View, revision: StoreRevision) -> None:
+    def _publish(self, view: StoreTables, revision: StoreRevision) -> None:
         self._view = view
         self._revision = revision
         event, self._changed = self._changed, asyncio.Event()

@@ -28,10 +28,10 @@ from dray.model import (
 from dray.names import NodeId, RequestId, TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.container_request import (
-    Work,
+    AttemptSpec,
     container_request,
     file_requests,
-    own_network,
+    non_cluster_network,
 )
 from dray.node.agent.core.placeholders import placeholders, with_placeholders
 from dray.node.agent.core.publication import service_facts
@@ -39,21 +39,21 @@ from dray.node.agent.core.task import TaskState
 from dray.node.core.volumes import volume_plan
 from dray.node.network.core.table.isolation import LocalTask, local_task
 from dray.node.runtime.interface import ContainerNetwork, Refused, VolumeRequest
-from dray.scheduler.api.core.interfaces import LeaderMemory
+from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.state import State
 from dray.scheduler.api.writes.core import projects as writes
-from dray.scheduler.api.writes.core.draft import Call
-from dray.scheduler.api.writes.core.rules.contents import contents_of
-from dray.scheduler.nodes.core.assignment_push import assignment_push
+from dray.scheduler.api.writes.core.draft import WriteContext
+from dray.scheduler.api.writes.core.rules.contents import plan_contents
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile import NodeObservation, Observed, TaskIndex
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.planning.round.plan import plan_round
-from dray.scheduler.planning.round.transactions import batches_of, verdict_batches
+from dray.scheduler.planning.round.transactions import step_batches, verdict_batches
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.fold import View, decode_change
 from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.tables import StoreTables, decode_change
 from dray.scheduler.store.interface import Committed, Operation, Put, Txn
 from dray.scheduler.store.memory import MemoryData
 from tests.builders import CLUSTER_ID, EPOCH, CountingIds, a_node, an_id, an_info, node_id
@@ -105,7 +105,7 @@ class Cluster:
         """Make a cluster that runs nothing."""
         self.now_unix_s = 1_000_000.0
         self._data = MemoryData(lambda: self.now_unix_s)
-        self._view = View()
+        self._view = StoreTables()
         self._seen = StoreRevision(0)
         self._fleet = NodeColumns()
         self._index = TaskIndex()
@@ -133,13 +133,13 @@ class Cluster:
             (ref.kind, ref.key): self._content(spec.name, ref.kind, ref.key, ref.digest)
             for ref in (record.contents if record else ())
         }
-        contents = contents_of(
+        contents = plan_contents(
             spec, {}, known, now_unix_s=self.now_unix_s, random_bytes=lambda size: b"s" * size
         )
-        wanted = writes.Wanted(spec, contents.refs, remove_absent_services=True)
+        wanted = writes.ApplyRequest(spec, contents.refs, remove_absent_services=True)
         self._calls += 1
         in_use = self._in_use
-        call = Call(RequestId(an_id(self._calls)), self.now_unix_s, in_use=in_use)
+        call = WriteContext(RequestId(an_id(self._calls)), self.now_unix_s, in_use=in_use)
         for put in contents.puts:
             self._commit((), (put,))
         draft = writes.apply_project(self.snapshot(), wanted, call)
@@ -192,7 +192,7 @@ class Cluster:
 
     def _in_use(self, key: ServiceKey) -> set[int]:
         self._index.update(self.snapshot())
-        return {held.task.service_revision for held in self._index.of_service(key)}
+        return {held.task.service_revision for held in self._index.service_logs(key)}
 
     def _content(self, project: str, kind: ContentKind, key: str, digest: bytes) -> ContentRecord:
         item = self._data.item(keys.content_key(project, kind, key, digest))
@@ -235,7 +235,7 @@ class Cluster:
             for slot in each.slots
         }
         batches = [*verdict_batches(snapshot, planned.plan.verdicts)]
-        batches += batches_of(snapshot, planned.steps, EPOCH)
+        batches += step_batches(snapshot, planned.steps, EPOCH)
         for batch in batches:
             self._commit((), batch.operations)
         for node in self._nodes.values():
@@ -243,7 +243,7 @@ class Cluster:
         self.now_unix_s += ROUND_S
 
     def _obey(self, node: _Node) -> None:
-        told = assignment_push(self.snapshot(), node.node_id)
+        told = build_assignment_push(self.snapshot(), node.node_id)
         if told is None:
             return
         share = node.share = AssignedTasks(
@@ -274,7 +274,7 @@ class Cluster:
     def _run(self, node: _Node, share: AssignedTasks, task: TaskAssignment) -> Container | str:
         """Return the container of a task, or why there is none."""
         entry, parts = share.entry(task), share.parts(task.slot.project)
-        given = Work(CLUSTER_ID, node.node_id, task, entry, parts, 1)
+        given = AttemptSpec(CLUSTER_ID, node.node_id, task, entry, parts, 1)
         work = with_placeholders(given, placeholders(given, "linux/amd64"))
         if isinstance(work, Refused):
             return work.message
@@ -289,7 +289,9 @@ class Cluster:
         wanted = file_requests(work)
         if isinstance(wanted, Refused):
             return wanted.message
-        network = own_network(work, {}) or ContainerNetwork("dray", ipv4_address="10.192.0.9")
+        network = non_cluster_network(work, {}) or ContainerNetwork(
+            "dray", ipv4_address="10.192.0.9"
+        )
         made = container_request(work, network, mounts=plan.mounts, shared={})
         files = {
             each.mount.target: self._content(
@@ -303,7 +305,7 @@ class Cluster:
             if mount.source in node.volumes
         }
         spec = replace(made.spec, mounts=entry.template.container.mounts)
-        is_own = own_network(work, {}) is not None
+        is_own = non_cluster_network(work, {}) is not None
         local = None if is_own else local_task("10.192.0.9", entry.template, parts)
         return Container(node.node_id, task, spec, volumes, files, local, entry.ports)
 
@@ -311,7 +313,7 @@ class Cluster:
         """Return why users are not told yet that all services have converged; empty: they are."""
         snapshot = self.snapshot()
         self._index.update(snapshot)
-        memory = LeaderMemory(self._observed(), notes=self._notes)
+        memory = LeaderState(self._observed(), notes=self._notes)
         state = State(snapshot, self._index, memory, self.now_unix_s)
         for key, record in sorted(snapshot.services.items()):
             if key.project != project:

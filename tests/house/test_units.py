@@ -17,7 +17,7 @@ from dray.cli.docker_api.serving import CONNECTIONS_MAX
 from dray.cli.machine.core.units import unit_text
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.supervision.daemons import daemons_of
-from dray.cli.machine.supervision.services import PACKAGED
+from dray.cli.machine.supervision.services import PACKAGED_UNITS
 from dray.node.settings import NodeSettings
 from dray.scheduler.settings import SchedulerSettings
 from dray.settings import DaemonSettings
@@ -51,7 +51,7 @@ def parsed(text: str) -> RawConfigParser:
 
 def installed(name: str) -> str:
     """Return the unit of a daemon as `dray init` installs it."""
-    (packaged,) = PACKAGED.rglob(f"dray-{name}.service")
+    (packaged,) = PACKAGED_UNITS.rglob(f"dray-{name}.service")
     program, *arguments = DAEMONS[name].command
     return unit_text(packaged.read_text(), (shutil.which(program) or program, *arguments))
 

@@ -39,14 +39,14 @@ class Clock:
         self._library = library
 
     @property
-    def _ahead(self) -> Path:
+    def _prefetch(self) -> Path:
         """A file with the nanoseconds by which the machines are ahead, as the emulators map it."""
         return self._library.with_name("ahead.so")
 
     def begin(self) -> None:
         """Let the machines' time be the real one now; from now on it is slower."""
         if not can_accelerate():
-            self._ahead.write_bytes(bytes(PAGE_BYTES))
+            self._prefetch.write_bytes(bytes(PAGE_BYTES))
             command = ("tcc", "-shared", "-nostdlib", "-o", self._library, SOURCE)
             subprocess.run(command, check=True)
 
@@ -55,7 +55,7 @@ class Clock:
         if can_accelerate():
             time.sleep(seconds)
             return
-        with self._ahead.open("r+b") as file:
+        with self._prefetch.open("r+b") as file:
             (ahead_ns,) = struct.unpack("q", file.read(8))
             end_ns = ahead_ns + round(seconds * 1e9)
             while ahead_ns < end_ns:
@@ -75,5 +75,5 @@ class Clock:
             f"LD_PRELOAD={self._library}",
             f"SLOW_MOTION={SLOWNESS}",
             f"SLOW_SINCE={since_s}",
-            f"SLOW_AHEAD={self._ahead}",
+            f"SLOW_AHEAD={self._prefetch}",
         ]

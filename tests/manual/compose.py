@@ -9,10 +9,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any, Final
 
-from dray.compose.changes.diff import in_words
+from dray.compose.changes.diff import compose_path_of
 from dray.compose.changes.effects import Consequence, row_of
 from dray.compose.changes.effects import Row as Effect
-from dray.compose.treatment.lookup import AVAILABLE, ROWS, VALUE_ROWS, Row, Treatment
+from dray.compose.treatment.lookup import AVAILABLE, ROWS, VALUE_ROWS, KeySupport, Treatment
 from dray.model import ProjectSpec
 from tests.manual.markdown import table
 
@@ -57,7 +57,7 @@ def changes() -> str:
     return table(("changed key", "what happens"), _change_lines())
 
 
-def treatment(row: Row) -> tuple[str, str]:
+def treatment(row: KeySupport) -> tuple[str, str]:
     """Return what becomes of a key, in a word, and what else there is to say."""
     if row.treatment is Treatment.MEANINGLESS:
         return "no effect", row.reason
@@ -138,7 +138,7 @@ def _key(path: str) -> str:
     if field == ("name" if section == "services" else "key"):
         return f"{section}.*"
     if section == "services":
-        return in_words(field)
+        return compose_path_of(field)
     first, dot, rest = field.partition(".")
     return f"{section}.*.{_OF_NETWORK.get(first, first)}{dot}{rest}"
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.scheduler.access.core.permissions import CALLS, ROLES, Right
+from dray.scheduler.access.core.permissions import RIGHT_BY_RPC, RIGHTS_BY_ROLE, Right
 from dray.views import Role
 from tests.manual.markdown import table
 
@@ -14,9 +14,11 @@ def calls() -> str:
 
 
 def _row(right: Right) -> tuple[str, ...]:
-    names = ", ".join(f"`{name}`" for name, needed in sorted(CALLS.items()) if needed is right)
+    names = ", ".join(
+        f"`{name}`" for name, needed in sorted(RIGHT_BY_RPC.items()) if needed is right
+    )
     allowed = {Role.DEPLOYER: "their projects"} if right is Right.DEPLOY else {}
     return (
         names,
-        *(allowed.get(role, "yes") if right in ROLES[role] else "–" for role in Role),
+        *(allowed.get(role, "yes") if right in RIGHTS_BY_ROLE[role] else "–" for role in Role),
     )

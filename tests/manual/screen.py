@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.cli.ui.core.commands import GROUPS, key_name
+from dray.cli.ui.core.commands import COMMAND_GROUPS, key_name
 from tests.manual.markdown import table
 
 __all__ = ["keys"]
@@ -11,7 +11,7 @@ __all__ = ["keys"]
 def keys() -> str:
     """Return a table a group of commands."""
     parts = []
-    for title, commands in GROUPS.items():
+    for title, commands in COMMAND_GROUPS.items():
         rows = [
             (
                 " ".join(f"`{key_name(key)}`" for key in each.keys.split()),

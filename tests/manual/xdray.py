@@ -5,26 +5,26 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dray.compose.changes.effects import Consequence
-from dray.compose.schema.xdray_keys import PROJECT_WORDS, SERVICE_WORDS, Kind, Word
+from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS, KeySpec, Kind
 from tests.manual.compose import effects
 from tests.manual.markdown import table
 
 
 def of_project() -> str:
     """Return the keys at the top of a file."""
-    return _table(PROJECT_WORDS)
+    return _table(PROJECT_KEYS)
 
 
 def of_service() -> str:
     """Return the keys of a service."""
-    return _table(SERVICE_WORDS)
+    return _table(SERVICE_KEYS)
 
 
-def _table(words: tuple[Word, ...]) -> str:
+def _table(words: tuple[KeySpec, ...]) -> str:
     return table(("key", "value", "meaning", "on a change, running tasks"), _lines("", words))
 
 
-def _lines(prefix: str, words: tuple[Word, ...]) -> Iterator[tuple[str, ...]]:
+def _lines(prefix: str, words: tuple[KeySpec, ...]) -> Iterator[tuple[str, ...]]:
     for word in words:
         path = f"{prefix}{word.name}"
         yield f"`{path}`", _takes(word), word.means, "" if prefix else _on_change(word.name)
@@ -44,13 +44,13 @@ def _on_change(word: str) -> str:
     return ""
 
 
-def _range(word: Word) -> str:
+def _range(word: KeySpec) -> str:
     """Return the bounds of a number in decimal notation."""
     low, high = (f"{bound:,f}".rstrip("0").rstrip(".") for bound in (word.low, word.high))
     return low if low == high else f"{low} to {high}"
 
 
-def _takes(word: Word) -> str:
+def _takes(word: KeySpec) -> str:
     needed = ", required" if word.required else ""
     match word.kind:
         case Kind.FLAG:

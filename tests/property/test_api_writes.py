@@ -23,12 +23,12 @@ from dray.model import (
 )
 from dray.names import RequestId
 from dray.scheduler.api.writes.core import projects as writes
-from dray.scheduler.api.writes.core.draft import Call, Draft
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.planning.reconcile.limits.addresses import static_addresses
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.fold import View, decode_change
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.tables import StoreTables, decode_change
 from dray.scheduler.store.interface import Change, Committed, Delete, Operation, Put, Txn
 from dray.scheduler.store.memory import MemoryData
 from dray.views import ChangeKind
@@ -36,7 +36,7 @@ from tests.builders import CLUSTER_ID, a_port, a_service, an_id
 
 NAMES = ("api", "db", "web")
 PROJECTS = ("one", "two")
-Drafting = Callable[[Snapshot, Call], Draft]
+Drafting = Callable[[Snapshot, WriteContext], Draft]
 
 
 @dataclass
@@ -58,16 +58,16 @@ class World:
 
     def snapshot(self) -> Snapshot:
         """Return what is stored."""
-        view = View()
+        view = StoreTables()
         items = list(self.data.items(keys.ROOT))
         found = [decode_change(Change(item.key, item)) for item in items]
         view.apply(each for each in found if each is not None)
         return view.snapshot(StoreRevision(self.data.revision))
 
-    def call(self) -> Call:
+    def call(self) -> WriteContext:
         """Return a new call, in which nothing runs."""
         self.calls += 1
-        return Call(RequestId(an_id(self.calls)), float(self.calls), in_use=lambda _: set())
+        return WriteContext(RequestId(an_id(self.calls)), float(self.calls), in_use=lambda _: set())
 
     def carry_out(self, draft_of: Drafting) -> Draft | None:
         """Draft and commit; None when it is refused."""
@@ -173,7 +173,7 @@ def _drafts(project: str) -> st.SearchStrategy[Drafting]:
 
 
 def _applying(spec: ProjectSpec, removes: bool) -> Drafting:
-    wanted = writes.Wanted(spec, remove_absent_services=removes)
+    wanted = writes.ApplyRequest(spec, remove_absent_services=removes)
     return lambda snapshot, call: writes.apply_project(snapshot, wanted, call)
 
 

@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 from dray.model import Epoch, ServiceRevision, SlotKey, StoreRevision, TaskAssignment
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile import ActionReason, CreateTask
-from dray.scheduler.planning.round.steps import Add, Drop, Step, Stop
+from dray.scheduler.planning.round.steps import AddEdit, DropEdit, Step, StopEdit
 from dray.scheduler.planning.round.transactions import (
     BYTES_MAX,
     KEYS_MAX,
     Batch,
-    batches_of,
     fences_of,
+    step_batches,
 )
 from dray.scheduler.store.core.keys import LEADER, assignment_key, volume_key
 from dray.scheduler.store.core.records import VolumePin
@@ -51,11 +51,11 @@ def plans(draw: st.DrawFn) -> tuple[Snapshot, list[Step]]:
         new = a_task(1_000 + number, slot_of(number), epoch=EPOCH)
         match draw(st.integers(0, 3)):
             case 0:
-                steps.append(Step(an_action(number), (Stop(node_id(node), old),)))
+                steps.append(Step(an_action(number), (StopEdit(node_id(node), old),)))
             case 1:
-                steps.append(Step(an_action(number), (Drop(node_id(node), old),)))
+                steps.append(Step(an_action(number), (DropEdit(node_id(node), old),)))
             case 2:
-                edits = (Drop(node_id(node), old), Add(node_id(draw(NODES)), new))
+                edits = (DropEdit(node_id(node), old), AddEdit(node_id(draw(NODES)), new))
                 steps.append(Step(an_action(number), edits))
             case _:
                 pass
@@ -64,7 +64,7 @@ def plans(draw: st.DrawFn) -> tuple[Snapshot, list[Step]]:
         pin = VolumePin("shop", f"v{number}", target)
         pins = ((volume_key("shop", f"v{number}"), pin),) if draw(st.booleans()) else ()
         added = a_task(number, slot_of(number), epoch=EPOCH)
-        steps.append(Step(an_action(number), (Add(target, added),), pins))
+        steps.append(Step(an_action(number), (AddEdit(target, added),), pins))
     return a_snapshot(tasks=tasks), draw(st.permutations(steps))
 
 
@@ -73,11 +73,11 @@ def applied(stored: dict[NodeId, dict[TaskId, bool]], step: Step) -> None:
     for edit in step.edits:
         tasks = stored.setdefault(edit.node_id, {})
         match edit:
-            case Add(_, task):
+            case AddEdit(_, task):
                 tasks[task.task_id] = task.stop
-            case Stop(_, ended):
+            case StopEdit(_, ended):
                 tasks[ended] = True
-            case Drop(_, dropped):
+            case DropEdit(_, dropped):
                 del tasks[dropped]
 
 
@@ -108,7 +108,7 @@ def test_every_prefix_of_the_batches_is_whole_steps(plan: tuple[Snapshot, list[S
     snapshot, steps = plan
     stored, expected = state_of(snapshot), state_of(snapshot)
     done: list[Step] = []
-    for batch in batches_of(snapshot, steps, EPOCH):
+    for batch in step_batches(snapshot, steps, EPOCH):
         check_limits(batch, snapshot)
         for step in batch.steps:
             applied(expected, step)
@@ -127,8 +127,8 @@ def test_every_prefix_of_the_batches_is_whole_steps(plan: tuple[Snapshot, list[S
 def test_ends_come_before_beginnings(plan: tuple[Snapshot, list[Step]]) -> None:
     """What frees room is committed no later than what may need it."""
     snapshot, steps = plan
-    order = [step for batch in batches_of(snapshot, steps, EPOCH) for step in batch.steps]
-    begins = [any(isinstance(edit, Add) for edit in step.edits) for step in order]
+    order = [step for batch in step_batches(snapshot, steps, EPOCH) for step in batch.steps]
+    begins = [any(isinstance(edit, AddEdit) for edit in step.edits) for step in order]
     assert begins == sorted(begins)
 
 
@@ -140,13 +140,13 @@ def test_a_node_that_dies_with_all_its_tasks_fits() -> None:
         Step(
             an_action(number),
             (
-                Drop(node_id(1), task_id(number)),
-                Add(node_id(2 + number), a_task(5_000 + number, slot_of(number))),
+                DropEdit(node_id(1), task_id(number)),
+                AddEdit(node_id(2 + number), a_task(5_000 + number, slot_of(number))),
             ),
         )
         for number in range(508)
     ]
-    batches = list(batches_of(snapshot, steps, EPOCH))
+    batches = list(step_batches(snapshot, steps, EPOCH))
     assert len(batches) == -(-508 // (KEYS_MAX - 1))
     for batch in batches:
         assert assignment_key(node_id(1)) in batch.keys
@@ -167,9 +167,9 @@ def test_full_nodes_are_bounded_by_bytes() -> None:
     }
     snapshot = a_snapshot(tasks=tasks)
     steps = [
-        Step(an_action(node), (Stop(node_id(node), tasks[node][0].task_id),)) for node in tasks
+        Step(an_action(node), (StopEdit(node_id(node), tasks[node][0].task_id),)) for node in tasks
     ]
-    batches = list(batches_of(snapshot, steps, EPOCH))
+    batches = list(step_batches(snapshot, steps, EPOCH))
     assert len(batches) > 1
     for batch in batches:
         check_limits(batch, snapshot)

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from dray.compose import LoadRequest, Rejected
 from dray.compose.canonical.config import canonicalise
-from dray.compose.canonical.printed import yaml_text
-from dray.compose.parse.interpolate import BadTemplate, substitute
+from dray.compose.canonical.yaml_output import yaml_text
+from dray.compose.parse.interpolate import InterpolationError, substitute
 from tests.compose_cases.files import MemoryFiles, canonical_of, config_of
 
 _NAMES = st.from_regex(r"[a-z][a-z0-9_-]{0,8}", fullmatch=True)
@@ -122,7 +122,7 @@ def test_any_template_ends(template: str) -> None:
     variables: dict[str, str] = {"A": "x", "B": ""}
     try:
         result = substitute(template, variables.get)
-    except BadTemplate:
+    except InterpolationError:
         return
     assert len(result) <= len(template)
 

@@ -25,7 +25,7 @@ from dray.scheduler.planning.reconcile import NodeObservation, Observed, TaskInd
 from dray.scheduler.planning.round.dirty_projects import DirtyProjects
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.planning.round.plan import plan_round
-from dray.scheduler.planning.round.steps import Add, Drop, Step
+from dray.scheduler.planning.round.steps import AddEdit, DropEdit, Step
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.sharded_map import ShardedMap
 from tests.builders import (
@@ -94,9 +94,9 @@ class World:
                 touched.add(edit.node_id)
                 tasks = held.setdefault(edit.node_id, {})
                 match edit:
-                    case Add(_, task):
+                    case AddEdit(_, task):
                         tasks[task.task_id] = task
-                    case Drop(_, task_id):
+                    case DropEdit(_, task_id):
                         tasks.pop(task_id, None)
                     case _:
                         tasks[edit.task_id] = replace(tasks[edit.task_id], stop=True)

@@ -15,14 +15,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dray.model import Endpoint, Health, MemberState, ServiceKey
-from dray.node.dns.core.cache import AnswerCache
-from dray.node.dns.core.feed import Mirror, Sent, members_of
+from dray.node.dns.core.cache import ResponseCache
+from dray.node.dns.core.feed import DeltaEncoder, ViewReplica, members_of
 from dray.node.dns.core.resolver import Answer, Forward, resolve
 from dray.node.dns.core.upstream import (
     Question,
     Rejected,
     accept,
-    answer_with,
+    adapt_response,
     question_bytes,
     question_of,
 )
@@ -34,7 +34,7 @@ from dray.node.dns.core.wire import (
     parse_query,
     ttl_offsets,
 )
-from dray.node.dns.core.zone import NODE_ASKER, Asker, Zone
+from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, Zone
 from tests.dns_world import World, an_asker, an_endpoint, query_bytes, texts
 
 LABELS = st.binary(min_size=1, max_size=20)
@@ -42,7 +42,7 @@ NAMES = st.lists(LABELS, max_size=8).map(lambda labels: dns.name.Name([*labels, 
 TYPES = st.sampled_from(["A", "AAAA", "SRV", "PTR", "SOA", "TXT", "HTTPS"])
 
 SERVICES = [ServiceKey("shop", "web"), ServiceKey("shop", "db"), ServiceKey("blog", "web")]
-ASKERS = [an_asker("shop"), an_asker("blog"), an_asker("blog", "edge"), NODE_ASKER]
+ASKERS = [an_asker("shop"), an_asker("blog"), an_asker("blog", "edge"), HOST_CLIENT]
 NETWORKS = [("shop_default",), ("blog_default",), ("edge", "shop_default"), ("edge",)]
 HEALTHS = [Health.HEALTHY, Health.UNHEALTHY, Health.STARTING]
 ASKED = [
@@ -146,7 +146,7 @@ def test_any_answer_of_an_upstream_is_taken_or_not(
         wanted.use_edns(0, 0, payload)
     query = parse_query(wanted.to_wire())
     assert isinstance(query, Query)
-    told = answer_with(kept, query, 5, limit_bytes(query))
+    told = adapt_response(kept, query, 5, limit_bytes(query))
     assert len(told) <= limit_bytes(query)
     message = dns.message.from_wire(told)
     assert wanted.is_response(message)
@@ -204,7 +204,7 @@ def carry_out(world: World, change: tuple[object, ...]) -> None:
         world.set_member(node, state)
 
 
-def answer_of(zone: Zone, data: bytes, asker: Asker) -> Answer | Forward:
+def answer_of(zone: Zone, data: bytes, asker: DnsClient) -> Answer | Forward:
     """Return what a zone answers to a query over UDP."""
     query = parse_query(data)
     assert isinstance(query, Query)
@@ -216,7 +216,7 @@ def answer_of(zone: Zone, data: bytes, asker: Asker) -> Answer | Forward:
 def test_kept_answers_are_never_stale(steps: list[tuple[object, ...]]) -> None:
     """After every change an answer that is still kept is what a zone that is recreated gives."""
     world = World()
-    cache = AnswerCache()
+    cache = ResponseCache()
     world.zone.update(world.view())
     for step in steps:
         for asker, data in itertools.product(ASKERS, ASKED):
@@ -244,7 +244,7 @@ def test_kept_answers_are_never_stale(steps: list[tuple[object, ...]]) -> None:
 def test_a_mirror_is_as_good_as_the_view(steps: list[tuple[object, ...]]) -> None:
     """Told of each change, the server's process answers as if it had the view itself."""
     world = World()
-    mirror, sent = Mirror(), Sent()
+    mirror, sent = ViewReplica(), DeltaEncoder()
     far = World().zone
     view = world.view()
     world.zone.update(view)
@@ -262,7 +262,7 @@ def test_a_mirror_is_as_good_as_the_view(steps: list[tuple[object, ...]]) -> Non
         asked = [*ASKED, query_bytes("b.node.dray.internal")]
         for asker, data in itertools.product(ASKERS, asked):
             assert answer_of(far, data, asker) == answer_of(world.zone, data, asker)
-    assert far.own_askers() == world.zone.own_askers()
+    assert far.local_clients() == world.zone.local_clients()
 
 
 @given(changes(), NAMES, TYPES, st.sampled_from(ASKERS), st.none() | st.integers(0, 65_535))
@@ -270,7 +270,7 @@ def test_every_answer_is_well_formed(
     steps: list[tuple[object, ...]],
     name: dns.name.Name,
     rtype: str,
-    asker: Asker,
+    asker: DnsClient,
     payload: int | None,
 ) -> None:
     """Whatever the cluster and the query, dnspython reads the answer, and it fits the question."""

@@ -9,6 +9,8 @@ from dray.model import Epoch, StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.leader.election.core import (
     Campaign,
+    CampaignFailed,
+    CampaignWon,
     DeathProved,
     Effect,
     ElectionMachine,
@@ -21,7 +23,6 @@ from dray.scheduler.leader.election.core import (
     LeaseRenewed,
     NotGranted,
     NotRenewed,
-    NotWon,
     Parameters,
     Renew,
     Revoke,
@@ -29,10 +30,9 @@ from dray.scheduler.leader.election.core import (
     Role,
     StartTerm,
     Stopping,
-    StoreSeen,
+    StoreObserved,
     TermEnded,
     Tick,
-    Won,
 )
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.core.snapshot import Leader
@@ -61,14 +61,14 @@ LEADERS = st.builds(
 ANSWERS: dict[type[Effect], type[Event]] = {Grant: NotGranted, Renew: NotRenewed, Revoke: Revoked}
 EVENTS = st.one_of(
     st.just(Tick()),
-    st.builds(StoreSeen, st.none() | LEADERS, st.integers(1, 2), REVISIONS),
+    st.builds(StoreObserved, st.none() | LEADERS, st.integers(1, 2), REVISIONS),
     st.builds(LeaseGranted, LEASES, st.just(float(TTL_S)), st.floats(0, 40)),
     st.builds(LeaseRenewed, LEASES, st.just(float(TTL_S)), st.floats(0, 40)),
     st.just(NotGranted()),
     st.just(NotRenewed()),
     st.builds(LeaseEnded, LEASES),
-    st.builds(Won, LEASES, st.integers(1, 2), REVISIONS),
-    st.builds(NotWon, REVISIONS),
+    st.builds(CampaignWon, LEASES, st.integers(1, 2), REVISIONS),
+    st.builds(CampaignFailed, REVISIONS),
     st.builds(DeathProved, REVISIONS, st.just("proved")),
     st.just(Revoked()),
     st.builds(EpochSeen, st.builds(Epoch, st.integers(1, 2), REVISIONS)),
@@ -78,10 +78,10 @@ EVENTS = st.one_of(
 
 # The key that it sees is on its lease, but below an epoch that it has seen: it gives both up.
 OWN_KEY_OF_AN_OLD_TERM: list[Event] = [
-    StoreSeen(a_leader(IDS[0], 2, 1, 2), 1, StoreRevision(1)),
+    StoreObserved(a_leader(IDS[0], 2, 1, 2), 1, StoreRevision(1)),
     Revoked(),
     LeaseGranted(LeaseId(1), 5.0, 0.0),
-    StoreSeen(a_leader(IDS[0], 1, 1, 1), 1, StoreRevision(1)),
+    StoreObserved(a_leader(IDS[0], 1, 1, 1), 1, StoreRevision(1)),
 ]
 
 
@@ -96,10 +96,10 @@ def test_terms_never_overlap_and_end_with_the_lease(steps: list[tuple[Event, flo
     now_s = 0.0
     is_leading = is_ending = is_stopping = False
     highest = Epoch(0, 0)
-    shown: StoreSeen | None = None
+    shown: StoreObserved | None = None
     for event, pause_s in steps:
         now_s += pause_s
-        shown = event if isinstance(event, StoreSeen) else shown
+        shown = event if isinstance(event, StoreObserved) else shown
         if isinstance(event, EpochSeen):
             highest = max(highest, event.epoch)
         if isinstance(event, TermEnded):
@@ -146,7 +146,9 @@ def test_a_machine_never_falls_asleep(events: list[Event]) -> None:
 
 
 @given(st.lists(EVENTS, max_size=30))
-@example([LeaseGranted(LeaseId(1), 5.0, 0.0), Won(LeaseId(1), 1, StoreRevision(1)), Stopping()])
+@example(
+    [LeaseGranted(LeaseId(1), 5.0, 0.0), CampaignWon(LeaseId(1), 1, StoreRevision(1)), Stopping()]
+)
 @example(OWN_KEY_OF_AN_OLD_TERM)
 def test_time_that_has_come_leads_somewhere(events: list[Event]) -> None:
     """Waking up at the time that was named does not name the same time again: no busy loop."""

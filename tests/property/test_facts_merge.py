@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dray.model import Fact, FactKey, FactVersion, MemberState
-from dray.node.gossip.core.facts.store import FactStore, Merge, fact_hash
-from dray.node.gossip.core.members.rumours import is_here
+from dray.node.gossip.core.facts.store import FactStore, MergeResult, fact_hash
+from dray.node.gossip.core.members.rumours import is_present
 from tests.contract.facts.builders import member, node_id, service_fact
 
 NODES = ("a", "b", "c")
@@ -67,7 +67,7 @@ def test_twice_is_once(given_facts: list[Fact]) -> None:
     """Merging is idempotent: what was heard before changes nothing, not even the view's number."""
     store = store_of(given_facts)
     before, sequence = contents(store), store.sequence
-    assert {store.merge(fact, 0.0) for fact in given_facts} <= {Merge.KNOWN}
+    assert {store.merge(fact, 0.0) for fact in given_facts} <= {MergeResult.KNOWN}
     assert contents(store) == before
     assert store.sequence == sequence
 
@@ -130,5 +130,5 @@ def test_sums_are_what_is_there(changes: list[object], is_pruned: bool) -> None:
             fresh.merge(fact, 0.0)
     assert fresh.bucket_digests == store.bucket_digests
     assert store.digest == functools.reduce(operator.xor, store.bucket_digests)
-    if not any(is_here(m) for m in store.view().members()):
+    if not any(is_present(m) for m in store.view().members()):
         assert store.digest == 0

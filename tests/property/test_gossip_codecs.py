@@ -36,7 +36,7 @@ from dray.node.gossip.core.facts.packing import (
     unpack_service,
 )
 from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, Address
-from dray.node.gossip.core.members.rumours import SPREAD_STATES, Rumour
+from dray.node.gossip.core.members.rumours import GOSSIPED_STATES, Rumour
 from dray.node.gossip.core.wire.binary import Malformed, Reader, WireError, Writer
 from dray.node.gossip.core.wire.datagrams import (
     decode,
@@ -50,7 +50,6 @@ from dray.node.gossip.core.wire.messages import (
     PIECE_BYTES_MAX,
     PIECES_MAX,
     Ack,
-    Behind,
     Datagram,
     FactPiece,
     FactRange,
@@ -58,16 +57,17 @@ from dray.node.gossip.core.wire.messages import (
     MemberEntry,
     Message,
     Nack,
-    NotMe,
     Ping,
     PingRequest,
     Pull,
-    PullAnswer,
+    PullRequired,
+    PullResponse,
     Sender,
     SyncBuckets,
     SyncFacts,
     SyncMembers,
     Verify,
+    WrongTarget,
 )
 
 KEY = ServiceKey("shop", "web")
@@ -140,7 +140,7 @@ rumours = st.one_of(
         nodes,
         lives,
         u32,
-        st.sampled_from(SPREAD_STATES[1:-1]),
+        st.sampled_from(GOSSIPED_STATES[1:-1]),
         accuser=st.one_of(st.none(), nodes),
         reach=st.one_of(st.none(), st.sampled_from(ReachKind)),
     ),
@@ -165,10 +165,10 @@ messages: st.SearchStrategy[Message] = st.one_of(
     st.builds(Ack, u32, st.one_of(st.none(), nodes), u64, u32),
     st.builds(PingRequest, u32, nodes, addresses),
     st.builds(Nack, u32),
-    st.builds(NotMe, u32),
+    st.builds(WrongTarget, u32),
     st.builds(Verify, nodes, lives, u32),
     st.just(Gossip()),
-    st.just(Behind()),
+    st.just(PullRequired()),
     st.lists(u64, min_size=BUCKETS, max_size=BUCKETS).map(tuple).map(SyncBuckets),
     st.builds(
         SyncMembers,
@@ -297,7 +297,7 @@ def test_datagrams_from_damaged_bytes(
 entries = st.lists(st.builds(MemberEntry, nodes, lives, u32, u64), max_size=60).map(tuple)
 streamed: st.SearchStrategy[Message] = st.one_of(
     st.builds(Pull, st.one_of(st.none(), nodes), entries),
-    st.builds(PullAnswer, st.one_of(st.none(), nodes)),
+    st.builds(PullResponse, st.one_of(st.none(), nodes)),
 )
 
 

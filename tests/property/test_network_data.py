@@ -8,7 +8,7 @@ from hypothesis import event, given
 from hypothesis import strategies as st
 
 from dray.model import Mount, MountKind, NetworkMount, NodeCondition
-from dray.scheduler.planning.reconcile.data.network_data import place_at
+from dray.scheduler.planning.reconcile.data.network_data import export_at
 from dray.scheduler.store.core.records import VolumePin
 from tests.builders import a_record, a_service
 from tests.contract.reconcile.world import World
@@ -46,7 +46,7 @@ def test_new_tasks_find_the_data_of_the_last_ones(replicas: int, data: st.DataOb
             for task in world.tasks[number]:
                 if task.task_id not in known and before:
                     event("a task was made after the data was known")
-                    place = place_at(world.mounts[number], PATH)
+                    place = export_at(world.mounts[number], PATH)
                     assert place
                     assert place in {before, export_of(world)}
         if data.draw(st.booleans()):

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from dray.model import EndpointView, Health, MemberState
 from dray.node.network.core.table.isolation import LocalTask, local_entries
 from dray.node.network.core.table.load_balancing import (
-    HeldPort,
-    arranged,
+    NodePort,
+    arrange_backends,
     membership_entries,
     service_table,
 )
@@ -46,7 +46,7 @@ def test_changes_lead_where_a_new_table_starts(
     places: dict[int, tuple[str, ...]] = {}
     for number, views, affinity, is_written in changes:
         vip = f"10.224.0.{number}"
-        port = HeldPort("tcp", "", 8000 + number // 2, 80)  # two services each want one
+        port = NodePort("tcp", "", 8000 + number // 2, 80)  # two services each want one
         static = (("a", "10.5.0.9"),) if number % 2 else ()  # several services want it
         known = replace(facts(vip, affinity=affinity), static=static)
         table = service_table(
@@ -81,7 +81,7 @@ ADDRESSES = st.lists(st.sampled_from("abcdefgh"), unique=True)
 @given(ADDRESSES, ADDRESSES)
 def test_arranging_moves_little(before: list[str], after: list[str]) -> None:
     """All usable endpoints have one place each; those that stay move only into a hole."""
-    found = arranged(tuple(before), after)
+    found = arrange_backends(tuple(before), after)
     assert sorted(found) == sorted(after)
     moved = [
         each for place, each in enumerate(before) if each in after and found.index(each) != place

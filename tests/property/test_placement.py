@@ -36,7 +36,7 @@ from dray.scheduler.planning.placement import (
     NodeClass,
     PlacementNode,
     PlacementRules,
-    RunningShare,
+    RunningTasks,
     TaskGroup,
     cluster_view,
     place,
@@ -161,7 +161,7 @@ def services(draw: st.DrawFn, name: str) -> ServiceSpec:
 
 
 @st.composite
-def shares(draw: st.DrawFn, gpus: tuple[Gpu, ...]) -> RunningShare:
+def shares(draw: st.DrawFn, gpus: tuple[Gpu, ...]) -> RunningTasks:
     """Draw running tasks; the devices that they have are said."""
     name = draw(st.sampled_from(SERVICES))
     asked = draw(reservations)
@@ -172,9 +172,9 @@ def shares(draw: st.DrawFn, gpus: tuple[Gpu, ...]) -> RunningShare:
             asked = replace(asked, gpu=None)
     spec = draw(st.one_of(st.none(), services(name)))
     if asked.gpu is None:
-        return RunningShare(a_key(name), count, asked, spec)
+        return RunningTasks(a_key(name), count, asked, spec)
     devices = tuple(gpu.id for gpu in gpus[: asked.gpu.count])
-    return RunningShare(a_key(name), count, asked, spec, (devices,))
+    return RunningTasks(a_key(name), count, asked, spec, (devices,))
 
 
 @st.composite
@@ -209,9 +209,9 @@ def nodes(draw: st.DrawFn, number: int, gpus_max: int = 3) -> PlacementNode:
     )
 
 
-def _without_overlap(drawn: list[RunningShare]) -> tuple[RunningShare, ...]:
+def _without_overlap(drawn: list[RunningTasks]) -> tuple[RunningTasks, ...]:
     """Return the shares with GPUs for the first that has some only: devices are not shared out."""
-    kept: list[RunningShare] = []
+    kept: list[RunningTasks] = []
     for share in drawn:
         if any(each.gpu_ids for each in kept) and share.gpu_ids:
             continue
@@ -334,7 +334,7 @@ def cramped_nodes(draw: st.DrawFn, number: int, own: ResourceReservations) -> Pl
     """Draw a node with little CPU, on which the service may run already, as it asks now or less."""
     less = replace(own, cpu_millis=max(1, own.cpu_millis - 2))
     running = [
-        RunningShare(a_key(name), draw(st.integers(1, 2)), draw(st.sampled_from([own, less])))
+        RunningTasks(a_key(name), draw(st.integers(1, 2)), draw(st.sampled_from([own, less])))
         for name in draw(st.lists(st.sampled_from(["web", "db"]), max_size=2, unique=True))
     ]
     used = sum(share.count * share.reservations.cpu_millis for share in running)
@@ -410,7 +410,7 @@ def _with_smaller(node: PlacementNode, after: ResourceReservations) -> Placement
         share.count * share.reservations.cpu_millis for share in others
     )
     fit = min(_own(node), max(free, 0) // after.cpu_millis)
-    own = [RunningShare(a_key("web"), fit, after)] if fit else []
+    own = [RunningTasks(a_key("web"), fit, after)] if fit else []
     return replace(node, running=(*others, *own))
 
 

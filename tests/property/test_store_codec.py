@@ -25,7 +25,14 @@ from dray.model import (
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId, id_text
 from dray.scheduler.store.core import keys, records
 from dray.scheduler.store.core.assignments import pack_assignment, unpack_assignment
-from dray.scheduler.store.core.codec import CLASSES, DamagedValue, Stored, decode, decode_as, encode
+from dray.scheduler.store.core.codec import (
+    RECORD_CLASSES,
+    DamagedValue,
+    Stored,
+    decode,
+    decode_as,
+    encode,
+)
 from dray.scheduler.store.core.keys import Kind, parse_key
 from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
@@ -123,12 +130,12 @@ def test_a_damaged_assignment_is_read_or_refused(
         assert isinstance(read, Assignment)
 
 
-@pytest.mark.parametrize("kind", sorted(CLASSES, key=str))
+@pytest.mark.parametrize("kind", sorted(RECORD_CLASSES, key=str))
 @settings(max_examples=8)
 @given(data=st.data())
 def test_every_kind_of_value_comes_back_as_it_was(kind: Kind, data: st.DataObject) -> None:
     """Encoding and decoding is the identity for the class of every kind of key."""
-    cls = CLASSES[kind]
+    cls = RECORD_CLASSES[kind]
     value: Stored
     if cls is Assignment:
         value = data.draw(assignments())

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dray.templates.execute import LENGTH_MAX
-from dray.templates.swarm import Mistake, Placeholders, Reach, fill, reach
+from dray.templates.swarm import Placeholders, TemplateProblem, ValueScope, fill, value_scope
 
 VALUES: Final = Placeholders("shop", "web", (("a", "1"),), 1, "t1", "n1", "node1")
 PIECES: Final = (
@@ -28,7 +28,7 @@ templates = st.lists(actions | st.text(max_size=4), max_size=8).map("".join)
 def test_a_template_is_filled_in_or_refused(text: str) -> None:
     """Nothing else comes of it, and the result has a bound."""
     found = fill(text, VALUES.given)
-    assert isinstance(found, Mistake) or len(found) <= LENGTH_MAX
+    assert isinstance(found, TemplateProblem) or len(found) <= LENGTH_MAX
     if "{{" not in text:
         assert found == text
 
@@ -37,8 +37,8 @@ def test_a_template_is_filled_in_or_refused(text: str) -> None:
 def test_tasks_that_are_said_to_have_the_same_text_have_it(text: str) -> None:
     """A volume's data is found again by the name that this promises."""
     other = replace(VALUES, task_id="t2", node_id="n2", node_name="node2")
-    if reach(text) is Reach.TASK:
+    if value_scope(text) is ValueScope.TASK:
         return
     assert fill(text, VALUES.given) == fill(text, other.given)
-    if reach(text) is Reach.SERVICE:
+    if value_scope(text) is ValueScope.SERVICE:
         assert fill(text, VALUES.given) == fill(text, replace(other, slot=2).given)

@@ -43,7 +43,7 @@ from dray.model import (
 )
 from dray.names import ClusterId
 from dray.node.agent.core.assignment import AssignedTasks
-from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.data_directory import Disk
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import (

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from dray.access.authority import Authority, key_pem, life_of, new_key
+from dray.access.authority import Authority, key_pem, new_key, validity_of
 from dray.access.identity import Identity, IdentityKind
 from dray.addresses import HostPort
 from dray.cli.access import renewal
@@ -11,8 +11,8 @@ from dray.cli.access.saved_context import SavedContext
 from dray.names import TaskId
 from dray.node.network.core.ipam import Allocated, allocate, empty_pool, release
 from dray.node.resources.core.clock_check import ClockCheck
-from dray.scheduler.api.writes.core.cluster.access import add_token, certified
-from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.api.writes.core.cluster.access import add_token, certificate_issued_txn
+from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import user_key
 from dray.scheduler.store.core.records import TokenRecord
@@ -35,7 +35,7 @@ def test_a_login_that_was_renewed_too_early_works_again(tmp_path):
     saved = contexts.save(
         saved, certificate=good, private_key=key_pem(key), authorities=authority.pem
     )
-    saved = replace(saved, ends_unix_s=life_of(early).ends_unix_s)
+    saved = replace(saved, ends_unix_s=validity_of(early).ends_unix_s)
     contexts.renewed(saved, certificate=early, authorities=authority.pem)
     assert contexts.fall_back(saved, AHEAD_S) == saved
 
@@ -51,7 +51,7 @@ def test_a_new_token_deletes_none_that_only_looks_expired():
     token = JoinToken("a", TokenKind.WORKER, expires_unix_s=NOW_S + 3_600.0)
     snapshot = replace(with_routes(()), tokens={"a": TokenRecord(token, b"a")})
     new = TokenRecord(JoinToken("b", TokenKind.WORKER), b"b")
-    call = Call(request_id=an_id(1), now_unix_s=AHEAD_S)
+    call = WriteContext(request_id=an_id(1), now_unix_s=AHEAD_S)
     draft = add_token(snapshot, new, b"", call, ttl_s=None, uses_max=None)
     assert draft.after.tokens.keys() == {"a", "b"}
 
@@ -60,7 +60,7 @@ def test_a_user_who_was_added_too_early_can_log_in():
     """Certificates from before `valid_from_unix_s` are refused."""
     user = User("eve", Role.VIEWER, valid_from_unix_s=AHEAD_S)
     snapshot = replace(with_routes(()), users={"eve": user}, mod_revisions={user_key("eve"): 1})
-    (put,) = certified(snapshot, "eve", NOW_S).operations
+    (put,) = certificate_issued_txn(snapshot, "eve", NOW_S).operations
     assert put.value == encode(replace(user, valid_from_unix_s=NOW_S, certified_unix_s=NOW_S))
 
 

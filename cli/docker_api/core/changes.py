@@ -9,7 +9,13 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from dray.cli.docker_api.core.names import IMAGE_LABEL, NO_STACK, STACK_LABEL
-from dray.cli.docker_api.core.requests import parsed, part, parts, text, text_map
+from dray.cli.docker_api.core.requests import (
+    get_object,
+    get_objects,
+    get_string,
+    get_string_map,
+    parse_json,
+)
 from dray.cli.docker_api.core.values import Json
 from dray.errors import InvalidRequest, Unimplemented
 from dray.images import registry_of
@@ -26,53 +32,53 @@ from dray.model import (
 
 __all__ = [
     "NodeChange",
-    "Place",
-    "config_of",
+    "ProjectKey",
     "credentials",
-    "network_of",
     "node_change",
-    "place_of",
-    "secret_of",
+    "parse_config",
+    "parse_network",
+    "parse_secret",
+    "project_key_of",
 ]
 
 _TOKENS: Final = ("identitytoken", "registrytoken")
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class ProjectKey:
     """An object's project, and its name or key within that project."""
 
     project: str
     key: str
 
 
-def place_of(asked: Json) -> Place:
+def project_key_of(asked: Json) -> ProjectKey:
     """Derive an object's project and key from its name and stack label."""
-    name = text(asked, "Name")
-    project = text_map(asked, "Labels").get(STACK_LABEL) or NO_STACK
-    return Place(project, name.removeprefix(f"{project}_"))
+    name = get_string(asked, "Name")
+    project = get_string_map(asked, "Labels").get(STACK_LABEL) or NO_STACK
+    return ProjectKey(project, name.removeprefix(f"{project}_"))
 
 
 def _labels(spec: Json) -> StringMap:
-    labels = text_map(spec, "Labels")
+    labels = get_string_map(spec, "Labels")
     return string_map({key: labels[key] for key in labels if key not in (STACK_LABEL, IMAGE_LABEL)})
 
 
 # --- networks, secrets and configs ---
 
 
-def network_of(asked: Json) -> tuple[str, NetworkSpec]:
+def parse_network(asked: Json) -> tuple[str, NetworkSpec]:
     """Return the project of a new network, and the network."""
-    place = place_of(asked)
-    pools = parts(part(asked, "IPAM"), "Config")
+    place = project_key_of(asked)
+    pools = get_objects(get_object(asked, "IPAM"), "Config")
     return place.project, NetworkSpec(
         place.key,
-        text(asked, "Name"),
+        get_string(asked, "Name"),
         internal=bool(asked.get("Internal")),
         attachable=bool(asked.get("Attachable")),
-        driver_opts=string_map(text_map(asked, "Options")),
+        driver_opts=string_map(get_string_map(asked, "Options")),
         ipam_pools=tuple(
-            IpamPool(text(pool, "Subnet"), text(pool, "IPRange"))
+            IpamPool(get_string(pool, "Subnet"), get_string(pool, "IPRange"))
             for pool in pools
             if pool.get("Subnet")
         ),
@@ -81,34 +87,34 @@ def network_of(asked: Json) -> tuple[str, NetworkSpec]:
     )
 
 
-def secret_of(asked: Json) -> tuple[str, SecretSpec]:
+def parse_secret(asked: Json) -> tuple[str, SecretSpec]:
     """Return the project of a secret, and the secret."""
     place, fields = _parse_secret_or_config(asked)
-    driver = text(part(asked, "Driver"), "Name")
+    driver = get_string(get_object(asked, "Driver"), "Name")
     return place.project, SecretSpec(place.key, driver=driver, **fields)
 
 
-def config_of(asked: Json) -> tuple[str, ConfigSpec]:
+def parse_config(asked: Json) -> tuple[str, ConfigSpec]:
     """Return the project of a config, and the config."""
     place, fields = _parse_secret_or_config(asked)
     return place.project, ConfigSpec(place.key, **fields)
 
 
-def _parse_secret_or_config(request: Json) -> tuple[Place, dict[str, Any]]:
-    name = text(request, "Name")
+def _parse_secret_or_config(request: Json) -> tuple[ProjectKey, dict[str, Any]]:
+    name = get_string(request, "Name")
     if not name:
         raise InvalidRequest("it has no name")
     try:
-        content = base64.b64decode(text(request, "Data"), validate=True)
+        content = base64.b64decode(get_string(request, "Data"), validate=True)
     except ValueError as error:
         raise InvalidRequest(f"the data of {name} is not in base 64") from error
     fields = {
         "name": name,
         "content": content,
         "labels": _labels(request),
-        "template_driver": text(part(request, "Templating"), "Name"),
+        "template_driver": get_string(get_object(request, "Templating"), "Name"),
     }
-    return place_of(request), fields
+    return project_key_of(request), fields
 
 
 # --- nodes ---
@@ -135,17 +141,17 @@ def node_change(node: NodeRecord, role: str, asked: Json) -> NodeChange:
         InvalidRequest: There is no such availability.
         Unimplemented: It is to have another role.
     """
-    if text(asked, "Role") not in ("", role):
+    if get_string(asked, "Role") not in ("", role):
         raise Unimplemented(
             f"node {node.name} is a {role}; that cannot be changed from another machine",
             hint="run `dray join --manager` on the machine itself to make it a manager",
         )
-    word = (text(asked, "Availability") or node.availability.name).upper()
+    word = (get_string(asked, "Availability") or node.availability.name).upper()
     if word not in Availability.__members__:
         raise InvalidRequest(
             f"{word[:20].lower()!r} is not an availability: write active, pause or drain"
         )
-    before, after = dict(node.labels), text_map(asked, "Labels")
+    before, after = dict(node.labels), get_string_map(asked, "Labels")
     return NodeChange(
         {key: value for key, value in after.items() if before.get(key) != value},
         tuple(sorted(before.keys() - after.keys())),
@@ -165,7 +171,7 @@ def credentials(header: str, image: str) -> dict[str, bytes]:
     if not header:
         return {}
     try:
-        auth_config = parsed(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
+        auth_config = parse_json(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
         name, password = auth_config.get("username") or "", auth_config.get("password") or ""
     except (ValueError, AttributeError) as error:
         raise InvalidRequest("X-Registry-Auth is not the base 64 of a JSON object") from error

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
-from dray.cli.docker_api.core.requests import parsed
+from dray.cli.docker_api.core.requests import parse_json
 from dray.cli.docker_api.core.values import Json
 from dray.errors import InvalidRequest, NotFound
 
@@ -115,7 +115,7 @@ def parse_filters(text: str) -> Filters:
     if not text:
         return {}
     try:
-        decoded = parsed(text)
+        decoded = parse_json(text)
     except ValueError:
         decoded = None
     if not isinstance(decoded, dict) or not all(map(_is_values, decoded.values())):

@@ -8,13 +8,23 @@ from typing import Any, Final, TypeVar
 from dray.cli.docker_api.core.values import Json
 from dray.errors import InvalidRequest
 
-__all__ = ["Fields", "json_of", "parsed", "part", "parts", "text", "text_map", "texts", "whole"]
+__all__ = [
+    "CaseInsensitiveFields",
+    "get_integer",
+    "get_object",
+    "get_objects",
+    "get_string",
+    "get_string_map",
+    "get_strings",
+    "parse_body",
+    "parse_json",
+]
 
 _TYPE_NAMES: Final = {dict: "an object", list: "a list", str: "a text", int: "a whole number"}
 _T = TypeVar("_T")
 
 
-class Fields(dict[str, Any]):
+class CaseInsensitiveFields(dict[str, Any]):
     """An object whose fields are found in any letter case.
 
     Go reads them so, and Docker's Python package relies on it. Keys of a map, such as labels, stay
@@ -29,7 +39,7 @@ class Fields(dict[str, Any]):
         return next((value for key, value in self.items() if key.casefold() == folded), default)
 
 
-def parsed(source: str | bytes, objects: type[dict[str, Any]] = dict) -> Any:
+def parse_json(source: str | bytes, objects: type[dict[str, Any]] = dict) -> Any:
     """Return the value of JSON that a client has written, with `objects` for its objects.
 
     Raises:
@@ -45,26 +55,26 @@ def parsed(source: str | bytes, objects: type[dict[str, Any]] = dict) -> Any:
     return value
 
 
-def json_of(body: bytes) -> Json:
+def parse_body(body: bytes) -> Json:
     """Return the object that a request holds.
 
     Raises:
         InvalidRequest: It holds none.
     """
     try:
-        value = parsed(body, Fields)
+        value = parse_json(body, CaseInsensitiveFields)
     except ValueError as error:
         raise InvalidRequest(f"the request is not JSON: {error}") from error
     return _check_type(value, "the request", dict)
 
 
-def part(source: Json, name: str) -> Json:
+def get_object(source: Json, name: str) -> Json:
     """Return an object; one that is missing or null is empty."""
     value: Json = _get_typed(source, name, dict) or {}
     return value
 
 
-def parts(source: Json, name: str) -> list[Json]:
+def get_objects(source: Json, name: str) -> list[Json]:
     """Return a list of objects."""
     return [
         _check_type(item, f"an item of {name}", dict)
@@ -72,12 +82,12 @@ def parts(source: Json, name: str) -> list[Json]:
     ]
 
 
-def text(source: Json, name: str) -> str:
+def get_string(source: Json, name: str) -> str:
     """Return a string field; empty if it is missing."""
     return _get_typed(source, name, str) or ""
 
 
-def texts(source: Json, name: str) -> list[str]:
+def get_strings(source: Json, name: str) -> list[str]:
     """Return a list of strings."""
     return [
         _check_type(item, f"an item of {name}", str)
@@ -85,14 +95,15 @@ def texts(source: Json, name: str) -> list[str]:
     ]
 
 
-def text_map(source: Json, name: str) -> dict[str, str]:
+def get_string_map(source: Json, name: str) -> dict[str, str]:
     """Return a map of strings."""
     return {
-        key: _check_type(value, f"{name}.{key}", str) for key, value in part(source, name).items()
+        key: _check_type(value, f"{name}.{key}", str)
+        for key, value in get_object(source, name).items()
     }
 
 
-def whole(source: Json, name: str) -> int | None:
+def get_integer(source: Json, name: str) -> int | None:
     """Return an integer field; None if it is missing."""
     return _get_typed(source, name, int)
 

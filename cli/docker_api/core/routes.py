@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from dray.errors import InvalidRequest
 
-__all__ = ["Call", "Target", "target_of"]
+__all__ = ["Call", "Route", "route_request"]
 
 
 class Call(enum.Enum):
@@ -103,7 +103,7 @@ _LATEST_VERSION: Final = (1, 999)  # without a version the newest one is meant
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class Route:
     """The result of routing a request.
 
     Attributes:
@@ -146,7 +146,7 @@ class Target:
         return seconds or None
 
 
-def target_of(method: str, uri: str) -> Target:
+def route_request(method: str, uri: str) -> Route:
     """Route a request.
 
     Args:
@@ -163,8 +163,8 @@ def target_of(method: str, uri: str) -> Target:
         if route_method == method and (name := _match_path(pattern.split("/"), words)) is not None:
             query = dict(parse_qsl(parts.query, keep_blank_values=True))
             call, instead = (handler, "") if isinstance(handler, Call) else (None, handler)
-            return Target(call, instead, unquote(name), version, query, uri)
-    return Target(version=version, uri=uri)
+            return Route(call, instead, unquote(name), version, query, uri)
+    return Route(version=version, uri=uri)
 
 
 def _match_path(pattern: list[str], words: list[str]) -> str | None:

@@ -14,10 +14,16 @@ import posixpath
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from dray.cli.docker_api.core.requests import parsed, part, parts, text, texts
+from dray.cli.docker_api.core.requests import (
+    get_object,
+    get_objects,
+    get_string,
+    get_strings,
+    parse_json,
+)
 from dray.cli.docker_api.core.values import Json
 
-__all__ = ["SPELLING_LABEL", "as_sent", "note_of"]
+__all__ = ["SPELLING_LABEL", "record_spelling", "restore_spelling"]
 
 SPELLING_LABEL: Final = "docker-api.dray.spelling"
 _DEFAULT_UPDATE_CONFIG: Final = {
@@ -49,7 +55,7 @@ _NORMALIZERS: Final[Mapping[str, Callable[[str], str]]] = {
 """For each kind of string, a function that maps equivalent spellings to the same value."""
 
 
-def note_of(sent: Json, told: Json) -> str:
+def record_spelling(sent: Json, told: Json) -> str:
     """Return the value of the spelling label; empty if none is needed.
 
     Args:
@@ -67,12 +73,12 @@ def note_of(sent: Json, told: Json) -> str:
     return json.dumps(kept, ensure_ascii=False) if kept else ""
 
 
-def as_sent(told: Json, label: str, *, with_defaults: bool) -> Json:
+def restore_spelling(told: Json, label: str, *, with_defaults: bool) -> Json:
     """Return a `ServiceSpec` as the client sent it.
 
     Args:
         told: dray's normalized form, with all defaults.
-        label: The result of `note_of`.
+        label: The result of `record_spelling`.
         with_defaults: Keep the defaults that were not sent.
     """
     note, restored = _parse_label(label), copy.deepcopy(told)
@@ -99,12 +105,12 @@ def as_sent(told: Json, label: str, *, with_defaults: bool) -> Json:
 
 
 def _spelled_strings(spec: Json, kind: str) -> Iterator[str]:
-    task = part(spec, "TaskTemplate")
+    task = get_object(spec, "TaskTemplate")
     if kind == "Constraints":
-        yield from texts(part(task, "Placement"), kind)
+        yield from get_strings(get_object(task, "Placement"), kind)
     else:
-        for reference in parts(part(task, "ContainerSpec"), kind):
-            yield text(part(reference, "File"), "Name")
+        for reference in get_objects(get_object(task, "ContainerSpec"), kind):
+            yield get_string(get_object(reference, "File"), "Name")
 
 
 def _paths_at_default(spec: Json) -> list[str]:
@@ -121,7 +127,7 @@ def _get_path(spec: Json, path: str) -> Any:
 def _parse_label(label: str) -> dict[str, list[str]]:
     """Parse the spelling label, ignoring anything malformed in it."""
     try:
-        note = parsed(label)
+        note = parse_json(label)
     except ValueError:
         return {}
     return {

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-__all__ = ["is_only_added", "obstacle", "with_live_restore"]
+__all__ = ["is_unedited_since", "live_restore_obstacle", "with_live_restore"]
 
 KEY: Final = "live-restore"
 
 
-def obstacle(text: str) -> str:
+def live_restore_obstacle(text: str) -> str:
     """Return why `live-restore` cannot be added to a daemon.json; empty: it can.
 
     Args:
@@ -32,7 +32,7 @@ def with_live_restore(text: str, is_on: bool = True) -> str:
     return text if settings == wanted else json.dumps(wanted, indent=2) + "\n"
 
 
-def is_only_added(before: str, now: str) -> bool:
+def is_unedited_since(before: str, now: str) -> bool:
     """Return whether a daemon.json is still what `with_live_restore` made of an earlier one."""
     return any(
         _parse_settings(with_live_restore(before, is_on)) == _parse_settings(now)

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 
 from dray.machine.core.packages import Distribution
 
-__all__ = ["Finding", "Install", "report"]
+__all__ = ["Finding", "MissingPackage", "report"]
 
 
 @dataclass(frozen=True, slots=True)
-class Install:
+class MissingPackage:
     """A missing package.
 
     Attributes:
@@ -43,7 +43,7 @@ class Finding:
     text: str
     remedy: str = ""
     is_fatal: bool = True
-    install: Install | None = None
+    install: MissingPackage | None = None
 
 
 def report(findings: Iterable[Finding]) -> str:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dray.machine.core.ranges import MachineRoute
+from dray.machine.core.ranges import HostRoute
 
 __all__ = [
     "BoundPort",
@@ -64,12 +64,12 @@ def bound_ports(text: str, protocol: str) -> tuple[BoundPort, ...]:
     )
 
 
-def routes(text: str) -> tuple[MachineRoute, ...]:
+def routes(text: str) -> tuple[HostRoute, ...]:
     """Return the routes of /proc/net/route, those of the lowest metric first."""
     by_metric = []
     for device, destination, flags, metric, mask in _ROUTE.findall(text):
         cidr = f"{ipaddress.ip_network(f'{_parse_ipv4(destination)}/{_parse_ipv4(mask)}')}"
-        route = MachineRoute(
+        route = HostRoute(
             "default" if cidr == "0.0.0.0/0" else cidr,
             "" if device == "*" else device,
             is_on_link=not int(flags, 16) & _GATEWAY,
@@ -78,7 +78,7 @@ def routes(text: str) -> tuple[MachineRoute, ...]:
     return tuple(route for _, route in sorted(by_metric, key=lambda pair: pair[0]))
 
 
-def outward_device(found: Sequence[MachineRoute]) -> str:
+def outward_device(found: Sequence[HostRoute]) -> str:
     """Return the interface that leads to other hosts; empty if that is ambiguous.
 
     It is that of the default route, or the only one that belongs to no container or VM.

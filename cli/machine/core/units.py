@@ -7,9 +7,9 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-__all__ = ["SETTLED_S", "STATE_PROPERTIES", "runs", "settled", "unit_text"]
+__all__ = ["STABLE_AFTER_S", "STATE_PROPERTIES", "is_stable", "is_unit_running", "unit_text"]
 
-SETTLED_S: Final = 10.0  # a restarted process counts as running after this long
+STABLE_AFTER_S: Final = 10.0  # a restarted process counts as running after this long
 STATE_PROPERTIES: Final = ("ActiveState", "NRestarts", "ActiveEnterTimestampMonotonic")
 # The packaged scheduler unit explains why this line is removed.
 _DYNAMIC_USER: Final = "DynamicUser=yes"
@@ -38,17 +38,17 @@ def _quote(word: str) -> str:
     return word if _NEEDS_NO_QUOTES.fullmatch(word) else json.dumps(word, ensure_ascii=False)
 
 
-def settled(restarts: int, up_s: float) -> bool:
+def is_stable(restarts: int, up_s: float) -> bool:
     """Return whether a live process is stable rather than crash-looping.
 
     Args:
         restarts: Its automatic restarts since it was last started explicitly.
         up_s: The time since the last start.
     """
-    return restarts == 0 or up_s >= SETTLED_S
+    return restarts == 0 or up_s >= STABLE_AFTER_S
 
 
-def runs(properties: str, now_s: float) -> bool:
+def is_unit_running(properties: str, now_s: float) -> bool:
     """Return whether a unit runs.
 
     Args:
@@ -59,4 +59,4 @@ def runs(properties: str, now_s: float) -> bool:
     if values.get("ActiveState") != "active":
         return False
     since_s = int(values.get("ActiveEnterTimestampMonotonic") or 0) / 1e6
-    return settled(int(values.get("NRestarts") or 0), now_s - since_s)
+    return is_stable(int(values.get("NRestarts") or 0), now_s - since_s)

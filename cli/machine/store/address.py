@@ -16,31 +16,36 @@ from typing import Any, Final
 from dray.addresses import HostPort, parse_service_url
 from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.steps import Steps
-from dray.cli.machine.store.alone import go_alone
+from dray.cli.machine.steps import SetupSteps
 from dray.cli.machine.store.certificate import issue_store_certificate, read_store_authority
 from dray.cli.machine.store.members import (
-    holds_data,
+    has_etcd_data,
     join_store,
     move_member,
     promote_member,
-    set_aside,
-    take_back,
+    restore_set_aside_data,
+    set_etcd_data_aside,
 )
-from dray.cli.machine.store.settings import LOOPBACK, client_url, known_as, store_settings
+from dray.cli.machine.store.settings import (
+    LOOPBACK,
+    client_url,
+    read_member_identity,
+    store_settings,
+)
+from dray.cli.machine.store.single_member import make_single_member
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.ports import PEER_PORT, STORE_PORT
 from dray.superseded import read_superseded
 
-__all__ = ["move_store"]
+__all__ = ["readdress_etcd"]
 
-MAJORITY_WITHIN_S: Final = 10.0  # an election takes 1 to 2 s
-LOOK_AGAIN_S: Final = 0.2
-CONNECT_LIMIT_S: Final = 2.0
+QUORUM_TIMEOUT_S: Final = 10.0  # an election takes 1 to 2 s
+POLL_INTERVAL_S: Final = 0.2
+CONNECT_TIMEOUT_S: Final = 2.0
 
 
-async def move_store(
-    steps: Steps,
+async def readdress_etcd(
+    steps: SetupSteps,
     address: str,
     managers: Sequence[str],
     *,
@@ -66,11 +71,11 @@ async def move_store(
 class _AddressChange:
     """One address change of the local etcd member."""
 
-    def __init__(self, steps: Steps, address: str) -> None:
+    def __init__(self, steps: SetupSteps, address: str) -> None:
         self._steps = steps
         self._layout = steps.layout
         self._address = address
-        self._name, _ = known_as(steps.layout)
+        self._name, _ = read_member_identity(steps.layout)
 
     async def run(
         self, managers: Sequence[str], *, is_alone: bool, confirms: Callable[[str], bool]
@@ -86,7 +91,7 @@ class _AddressChange:
             await asyncio.to_thread(self._reissue_certificate)
             await self._rejoin(managers)
             return
-        await asyncio.to_thread(take_back, self._layout, "readdress")
+        await asyncio.to_thread(restore_set_aside_data, self._layout, "readdress")
         if marker := await asyncio.to_thread(read_superseded, self._layout.store_data):
             raise FailedPrecondition(marker.problem, hint=marker.hint)
         await asyncio.to_thread(self._reissue_certificate)
@@ -116,7 +121,7 @@ class _AddressChange:
         self._steps.say("etcd continues without the other managers")
         await services.stop("scheduler")  # it may have seen writes that this member lacks
         await services.stop("etcd")
-        await asyncio.to_thread(go_alone, self._layout, self._name, self._address)
+        await asyncio.to_thread(make_single_member, self._layout, self._name, self._address)
         await services.start("etcd")
 
     def _reissue_certificate(self) -> None:
@@ -134,8 +139,8 @@ class _AddressChange:
         except NotFound:
             await self._steps.services.stop("scheduler")  # it knows an earlier generation
             await self._steps.services.stop("etcd")
-            await asyncio.to_thread(set_aside, layout, "readdress")
-        has_data = await asyncio.to_thread(holds_data, layout)
+            await asyncio.to_thread(set_etcd_data_aside, layout, "readdress")
+        has_data = await asyncio.to_thread(has_etcd_data, layout)
         members = await asyncio.to_thread(
             lambda: join_store(urls, tls, name, address, has_data=has_data)
         )
@@ -165,10 +170,10 @@ class _AddressChange:
 
         await self._steps.until("etcd", answers, is_told=False)
         began_s = self._steps.clock.monotonic_s()
-        while self._steps.clock.monotonic_s() - began_s < MAJORITY_WITHIN_S:
+        while self._steps.clock.monotonic_s() - began_s < QUORUM_TIMEOUT_S:
             if await self._has_quorum([LOOPBACK]):
                 return True
-            await self._steps.clock.sleep(LOOK_AGAIN_S)
+            await self._steps.clock.sleep(POLL_INTERVAL_S)
         return False
 
     async def _has_quorum(self, addresses: Sequence[str]) -> bool:
@@ -202,7 +207,7 @@ def _stored_members(layout: Layout, address: str) -> dict[str, Sequence[str]]:
     context = ssl.create_default_context(cafile=str(files.ca))
     context.load_cert_chain(files.cert, files.key)
     connection = http.client.HTTPSConnection(
-        address, PEER_PORT, timeout=CONNECT_LIMIT_S, context=context
+        address, PEER_PORT, timeout=CONNECT_TIMEOUT_S, context=context
     )
     try:
         connection.request("GET", "/members")
@@ -251,7 +256,7 @@ async def _is_listening(urls: Sequence[str]) -> bool:
     for url in urls:
         address = parse_service_url(url).address
         try:
-            async with asyncio.timeout(CONNECT_LIMIT_S):
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 _, writer = await asyncio.open_connection(address.host, address.port)
         except (OSError, TimeoutError, DrayError):
             continue

@@ -20,16 +20,23 @@ from typing import BinaryIO, Final
 from dray.addresses import parse_service_urls
 from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.store.sealed import Sealed, Secret
+from dray.cli.machine.store.encryption import EncryptingWriter, Secret
 from dray.cli.machine.store.settings import LOOPBACK, client_url
 from dray.disk_space import free_bytes_min
 from dray.errors import FailedPrecondition, InvalidRequest
 
-__all__ = ["LENGTH_BYTES", "backup", "backup_name", "keep_backups", "key_files", "remove_broken"]
+__all__ = [
+    "LENGTH_BYTES",
+    "backup",
+    "backup_name",
+    "key_files",
+    "prune_backups",
+    "remove_partial_backups",
+]
 
 LENGTH_BYTES: Final = 4
 PASSPHRASE_LENGTH_MIN: Final = 8
-BROKEN_AFTER_S: Final = 3600.0  # a backup in progress is written to continuously
+ABANDONED_AFTER_S: Final = 3600.0  # a backup in progress is written to continuously
 _BACKUP_NAME: Final = re.compile(r"dray-\d{8}T\d{6}Z\.backup")
 
 
@@ -65,7 +72,7 @@ def backup(
     addresses = [url.address for url in parse_service_urls(urls or client_url(LOOPBACK))]
     etcd = load_part("dray.scheduler.store.etcd.snapshot", "scheduler")
     with _atomic_file(file) as out:
-        sealed = Sealed(out, secret)
+        sealed = EncryptingWriter(out, secret)
 
         def write(part: bytes) -> None:
             """Write and sync a chunk; one large sync at the end would stall etcd's own writes."""
@@ -126,13 +133,13 @@ def _atomic_file(path: Path) -> Iterator[BinaryIO]:
         os.close(directory)
 
 
-def remove_broken(folder: Path, now_unix_s: float) -> None:
+def remove_partial_backups(folder: Path, now_unix_s: float) -> None:
     """Remove the temporary files that killed backups left in a directory."""
     for path in folder.iterdir():
         name, _, _ = path.name.removeprefix(".").rpartition(".")
         if path.name.startswith(".") and _BACKUP_NAME.fullmatch(name):
             with contextlib.suppress(FileNotFoundError):
-                if now_unix_s - path.stat().st_mtime > BROKEN_AFTER_S:
+                if now_unix_s - path.stat().st_mtime > ABANDONED_AFTER_S:
                     path.unlink()
 
 
@@ -141,7 +148,7 @@ def backup_name(now_unix_s: float) -> str:
     return f"{datetime.datetime.fromtimestamp(now_unix_s, datetime.UTC):dray-%Y%m%dT%H%M%SZ}.backup"
 
 
-def keep_backups(folder: Path, keep: int = 7, latest: Path | None = None) -> tuple[Path, ...]:
+def prune_backups(folder: Path, keep: int = 7, latest: Path | None = None) -> tuple[Path, ...]:
     """Remove and return a directory's oldest backups; files with other names are kept.
 
     Args:

@@ -14,9 +14,9 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from dray.access.authority import AUTHORITY_S, PrivateKey, key_pem, life_of, new_key
+from dray.access.authority import CA_VALIDITY_S, PrivateKey, key_pem, new_key, validity_of
+from dray.access.ca_rotation import CaBundle, cross_signed_chain
 from dray.access.identity import Identity, IdentityKind
-from dray.access.lineage import Lineage, endorsements_of
 from dray.atomic_files import write_file
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.settings import LOOPBACK
@@ -29,13 +29,13 @@ __all__ = [
     "write_store_authority",
 ]
 
-CERTIFICATE_S: Final = 5 * 365 * 86_400.0  # half of the CA's validity
-RENEWED_AT: Final = 1 / 3  # of the validity remaining
+CERTIFICATE_VALIDITY_S: Final = 5 * 365 * 86_400.0  # half of the CA's validity
+RENEWAL_FRACTION: Final = 1 / 3  # of the validity remaining
 OWN_ADDRESSES_MAX: Final = 64
-IP_LIMIT_S: Final = 10.0
+IP_COMMAND_TIMEOUT_S: Final = 10.0
 
 
-def write_store_authority(layout: Layout, lineage: Lineage) -> None:
+def write_store_authority(layout: Layout, lineage: CaBundle) -> None:
     """Write etcd's CA certificate and key, and the older CAs that are still trusted.
 
     Raises:
@@ -47,7 +47,7 @@ def write_store_authority(layout: Layout, lineage: Lineage) -> None:
     write_file(layout.store_authority_key, key_pem(lineage.authority.key))
 
 
-def read_store_authority(layout: Layout) -> Lineage:
+def read_store_authority(layout: Layout) -> CaBundle:
     """Return etcd's CA, with the older CAs that are still trusted.
 
     Raises:
@@ -55,7 +55,7 @@ def read_store_authority(layout: Layout) -> Lineage:
     """
     try:
         certificate = layout.store_identity.ca.read_bytes()
-        return Lineage.from_pem(certificate, layout.store_authority_key.read_bytes())
+        return CaBundle.from_pem(certificate, layout.store_authority_key.read_bytes())
     except OSError as error:
         raise FailedPrecondition(
             f"cannot read {error.filename}: {error.strerror}",
@@ -68,7 +68,7 @@ def read_store_authority(layout: Layout) -> Lineage:
 
 
 def issue_store_certificate(
-    layout: Layout, lineage: Lineage, address: str, now_unix_s: float, endorsements: bytes = b""
+    layout: Layout, lineage: CaBundle, address: str, now_unix_s: float, endorsements: bytes = b""
 ) -> None:
     """Write the local etcd's certificate, key and CA files.
 
@@ -95,17 +95,17 @@ def issue_store_certificate(
     hosts = dict.fromkeys((address, LOOPBACK, "::1", "localhost", *_own_addresses()))
     # Valid from no later than the previous one: etcd must work after a wrong clock is corrected.
     old = _read_certificate(layout)
-    made_unix_s = min(now_unix_s, life_of(old).made_unix_s) if old else now_unix_s
+    made_unix_s = min(now_unix_s, validity_of(old).made_unix_s) if old else now_unix_s
     certificate = lineage.authority.certify(
         key.public_key(),
         Identity(IdentityKind.SCHEDULER, address),
         made_unix_s,
-        valid_s=now_unix_s + CERTIFICATE_S - made_unix_s,
+        valid_s=now_unix_s + CERTIFICATE_VALIDITY_S - made_unix_s,
         hosts=tuple(hosts),
     )
     write_file(files.ca, lineage.pem)
     known = certificate + lineage.endorsements + endorsements + old
-    write_file(files.cert, certificate + endorsements_of(lineage.authority, known))
+    write_file(files.cert, certificate + cross_signed_chain(lineage.authority, known))
 
 
 def renew_store_certificate(layout: Layout, now_unix_s: float) -> bool:
@@ -127,17 +127,17 @@ def renew_store_certificate(layout: Layout, now_unix_s: float) -> bool:
         raise FailedPrecondition(
             f"{layout.store_identity.cert} is not a certificate of this machine's etcd"
         ) from error
-    is_authority_due = _is_due(lineage.authority.pem, AUTHORITY_S, now_unix_s)
+    is_authority_due = _is_due(lineage.authority.pem, CA_VALIDITY_S, now_unix_s)
     if is_authority_due:
         lineage = dataclasses.replace(lineage, authority=lineage.authority.extended(now_unix_s))
-    if not is_authority_due and not _is_due(old, CERTIFICATE_S, now_unix_s):
+    if not is_authority_due and not _is_due(old, CERTIFICATE_VALIDITY_S, now_unix_s):
         return False
     issue_store_certificate(layout, lineage, address, now_unix_s)
     return True
 
 
 def _is_due(certificate: bytes, validity_s: float, now_unix_s: float) -> bool:
-    return life_of(certificate).ends_unix_s - now_unix_s < validity_s * RENEWED_AT
+    return validity_of(certificate).ends_unix_s - now_unix_s < validity_s * RENEWAL_FRACTION
 
 
 def _read_certificate(layout: Layout) -> bytes:
@@ -167,7 +167,9 @@ def _own_addresses() -> list[str]:
     """
     command = ("ip", "-j", "address", "show", "scope", "global")
     try:
-        output = subprocess.run(command, capture_output=True, timeout=IP_LIMIT_S, check=True).stdout
+        output = subprocess.run(
+            command, capture_output=True, timeout=IP_COMMAND_TIMEOUT_S, check=True
+        ).stdout
         links = json.loads(output)
     except (OSError, subprocess.SubprocessError, ValueError):
         return []

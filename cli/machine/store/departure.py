@@ -11,20 +11,20 @@ from dray.addresses import HostPort
 from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.members import remove_member
-from dray.cli.machine.store.settings import client_url, known_as
+from dray.cli.machine.store.settings import client_url, read_member_identity
 from dray.errors import DrayError, FailedPrecondition
 from dray.ports import STORE_PORT
 from dray.superseded import read_superseded
 from dray.tls import Tls
 
-__all__ = ["OwnServer", "own_server"]
+__all__ = ["LocalEtcdMember", "local_etcd_member"]
 
 _LAST_MANAGER_MESSAGE: Final = (
     "this machine is the cluster's only manager: without it, the cluster ends"
 )
 
 
-class OwnServer:
+class LocalEtcdMember:
     """The local etcd member; implements `Store` of `dray.cli.machine.leaving`."""
 
     def __init__(self, name: str, address: str, tls: Tls, managers: Iterable[str]) -> None:
@@ -94,7 +94,7 @@ class OwnServer:
         return members
 
 
-def own_server(layout: Layout, managers: Iterable[str]) -> OwnServer | None:
+def local_etcd_member(layout: Layout, managers: Iterable[str]) -> LocalEtcdMember | None:
     """Return this host's etcd; None: dray runs none here for the cluster. Blocks.
 
     Args:
@@ -109,7 +109,7 @@ def own_server(layout: Layout, managers: Iterable[str]) -> OwnServer | None:
         return None
     if read_superseded(layout.store_data):  # a member with its name is another host's
         return None
-    name, address = known_as(layout)
+    name, address = read_member_identity(layout)
     if not name:
         raise FailedPrecondition(f"{file} does not tell which member of etcd this machine is")
-    return OwnServer(name, address, layout.store_identity.read(), managers)
+    return LocalEtcdMember(name, address, layout.store_identity.read(), managers)

@@ -20,9 +20,9 @@ from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 
 __all__ = ["raise_generation", "seen_generation"]
 
-START_LIMIT_S: Final = 120.0
-STOP_LIMIT_S: Final = 60.0
-LOOK_AGAIN_S: Final = 0.1
+START_TIMEOUT_S: Final = 120.0
+STOP_TIMEOUT_S: Final = 60.0
+POLL_INTERVAL_S: Final = 0.1
 
 
 def seen_generation(layout: Layout) -> int:
@@ -51,7 +51,7 @@ def raise_generation(layout: Layout, name: str, above: int) -> int:
     init = load_part("dray.scheduler.init", "scheduler")
     files = layout.store_identity
     with _temporary_etcd(layout, name) as (url, process, log):
-        deadline_s = time.monotonic() + START_LIMIT_S
+        deadline_s = time.monotonic() + START_TIMEOUT_S
         while True:
             try:
                 cluster = init.run_init(
@@ -71,7 +71,7 @@ def raise_generation(layout: Layout, name: str, above: int) -> int:
                         "etcd does not start with the restored data: "
                         f"{log_lines[-1] if log_lines else error.message}"
                     ) from error
-                time.sleep(LOOK_AGAIN_S)
+                time.sleep(POLL_INTERVAL_S)
 
 
 @contextlib.contextmanager
@@ -101,7 +101,7 @@ def _temporary_etcd(
     finally:
         process.terminate()
         try:
-            process.wait(STOP_LIMIT_S)
+            process.wait(STOP_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()

@@ -19,31 +19,31 @@ from dray.cli.machine.store.settings import peer_url
 from dray.tls import Tls
 
 __all__ = [
-    "holds_data",
+    "has_etcd_data",
     "is_member",
     "join_store",
     "keep_earlier_copy",
     "move_member",
     "promote_member",
     "remove_member",
-    "set_aside",
-    "take_back",
+    "restore_set_aside_data",
+    "set_etcd_data_aside",
 ]
 
-JOIN_WAIT_S = 60.0
-PROMOTE_WAIT_S = 300.0  # up to 2 GiB must be replicated first
+JOIN_TIMEOUT_S = 60.0
+PROMOTE_TIMEOUT_S = 300.0  # up to 2 GiB must be replicated first
 
 _T = TypeVar("_T")
 
 
-def holds_data(layout: Layout) -> bool:
+def has_etcd_data(layout: Layout) -> bool:
     """Return whether the local etcd has ever been a member, that is, has a write-ahead log."""
     return any((layout.store_data / "member/wal").glob("*.wal"))
 
 
-def set_aside(layout: Layout, verb: str) -> None:
+def set_etcd_data_aside(layout: Layout, verb: str) -> None:
     """Rename the data directory of a removed member, so that etcd starts empty."""
-    if holds_data(layout):
+    if has_etcd_data(layout):
         kept = _set_aside_path(layout, verb)
         keep_earlier_copy(kept)
         layout.store_data.rename(kept)
@@ -56,10 +56,10 @@ def keep_earlier_copy(path: Path) -> None:
         path.rename(next(candidate for candidate in numbered if not candidate.exists()))
 
 
-def take_back(layout: Layout, verb: str) -> None:
-    """Undo `set_aside` if the command was interrupted before new data replaced the old."""
+def restore_set_aside_data(layout: Layout, verb: str) -> None:
+    """Undo `set_etcd_data_aside` if the command was interrupted before new data was in place."""
     kept = _set_aside_path(layout, verb)
-    if kept.exists() and not holds_data(layout):
+    if kept.exists() and not has_etcd_data(layout):
         shutil.rmtree(layout.store_data, ignore_errors=True)
         kept.rename(layout.store_data)
 
@@ -90,7 +90,7 @@ def join_store(
     address: str,
     *,
     has_data: bool = False,
-    wait_s: float = JOIN_WAIT_S,
+    wait_s: float = JOIN_TIMEOUT_S,
 ) -> str:
     """Add the local etcd as a learner, and return its `initial-cluster` setting.
 
@@ -103,7 +103,7 @@ def join_store(
         tls: A client certificate from etcd's CA.
         name: This host's name.
         address: Its advertised IP address.
-        has_data: The result of `holds_data`. A former member without data joins as a new one.
+        has_data: The result of `has_etcd_data`. A former member without data joins as a new one.
         wait_s: How long to wait for another host that is joining.
 
     Raises:
@@ -119,7 +119,7 @@ def join_store(
     return cluster
 
 
-def promote_member(urls: str, tls: Tls, address: str, *, wait_s: float = PROMOTE_WAIT_S) -> None:
+def promote_member(urls: str, tls: Tls, address: str, *, wait_s: float = PROMOTE_TIMEOUT_S) -> None:
     """Wait until a learner has caught up, and promote it to a voting member.
 
     Args:

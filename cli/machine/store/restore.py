@@ -23,19 +23,19 @@ from dray.atomic_files import write_file
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.backup import LENGTH_BYTES, key_files
 from dray.cli.machine.store.certificate import issue_store_certificate, read_store_authority
+from dray.cli.machine.store.encryption import Secret, decrypt_chunks
 from dray.cli.machine.store.generation import raise_generation, seen_generation
 from dray.cli.machine.store.members import keep_earlier_copy
-from dray.cli.machine.store.sealed import Secret, unsealed
 from dray.cli.machine.store.settings import peer_url, store_settings
 from dray.errors import FailedPrecondition, InvalidRequest
 
-__all__ = ["Restored", "restore", "restore_data"]
+__all__ = ["RestoreResult", "restore", "restore_data"]
 
-RESTORE_LIMIT_S: Final = 1_800.0
+RESTORE_TIMEOUT_S: Final = 1_800.0
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
+class RestoreResult:
     """The result of a restore.
 
     Attributes:
@@ -51,7 +51,7 @@ class Restored:
 
 def restore(
     file: Path, secret: Secret, layout: Layout, *, name: str, address: str, now_unix_s: float
-) -> Restored:
+) -> RestoreResult:
     """Write keys, certificate, settings and data of this host's etcd from a backup.
 
     It becomes the only server of its cluster, with the next generation: nodes follow it whatever
@@ -100,7 +100,7 @@ def restore(
         shutil.rmtree(staging.root, ignore_errors=True)
     layout.settings.mkdir(parents=True, exist_ok=True)
     write_file(layout.store_settings, store_settings(layout, name, address).encode(), 0o644)
-    return Restored(made_unix_s, generation, replaced if has_old else None)
+    return RestoreResult(made_unix_s, generation, replaced if has_old else None)
 
 
 def _swap_contents(home: Path, staging: Layout, replaced: Path) -> None:
@@ -134,7 +134,7 @@ def _refuse_running(layout: Layout) -> None:
 def _unpack(file: Path, secret: Secret, layout: Layout, snapshot: Path) -> float:
     """Write a backup's keys and snapshot; return when it was made."""
     with file.open("rb") as sealed:
-        parts = unsealed(sealed, secret, str(file))
+        parts = decrypt_chunks(sealed, secret, str(file))
         first = next(parts)
         end = LENGTH_BYTES + int.from_bytes(first[:LENGTH_BYTES], "big")
         made_unix_s, keys = _read_manifest(first[LENGTH_BYTES:end], file)
@@ -197,7 +197,7 @@ def restore_data(
     command += [f"--{option}={value}" for option, value in options.items()]
     command += [] if has_digest else ["--skip-hash-check"]
     result = subprocess.run(
-        command, capture_output=True, text=True, timeout=RESTORE_LIMIT_S, check=False
+        command, capture_output=True, text=True, timeout=RESTORE_TIMEOUT_S, check=False
     )
     if result.returncode:
         output = (result.stderr.strip() or result.stdout.strip()).splitlines()

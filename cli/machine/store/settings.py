@@ -20,8 +20,8 @@ from dray.ports import PEER_PORT, STORE_PORT
 __all__ = [
     "LOOPBACK",
     "client_url",
-    "known_as",
     "peer_url",
+    "read_member_identity",
     "store_command",
     "store_options",
     "store_settings",
@@ -103,7 +103,7 @@ def store_options(
     }
 
 
-def known_as(layout: Layout) -> tuple[str, str]:
+def read_member_identity(layout: Layout) -> tuple[str, str]:
     """Return the member name and address in the local etcd's settings; empty without any."""
     try:
         options = yaml.safe_load(layout.store_settings.read_bytes())

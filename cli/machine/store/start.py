@@ -11,10 +11,10 @@ import time
 from pathlib import Path
 from typing import Final
 
-from dray.access.lineage import Started
+from dray.access.ca_rotation import EtcdStartRecord
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.certificate import renew_store_certificate
-from dray.cli.machine.store.settings import known_as, store_command
+from dray.cli.machine.store.settings import read_member_identity, store_command
 from dray.clock import SystemClock
 from dray.errors import DrayError
 from dray.local_addresses import is_local_address
@@ -30,7 +30,7 @@ def main(settings: Path) -> None:
     layout = Layout(settings.parents[2])
     assert layout.store_settings == settings, settings
     _wait_while_superseded(layout)
-    if (address := known_as(layout)[1]) and not is_local_address(address):
+    if (address := read_member_identity(layout)[1]) and not is_local_address(address):
         # With `ip_nonlocal_bind`, a copy of the disk would take the original's place among peers.
         sys.exit(f"dray: this host does not have etcd's address {address}: run `dray readdress`")
     try:
@@ -38,7 +38,7 @@ def main(settings: Path) -> None:
     except DrayError as error:  # the present one may do for now
         print(f"dray: {error}", file=sys.stderr, flush=True)
     try:
-        Started.note(layout.store_identity.ca)
+        EtcdStartRecord.note(layout.store_identity.ca)
     except (DrayError, OSError) as error:  # etcd itself says what it cannot read
         print(f"dray: {error}", file=sys.stderr, flush=True)
     command = store_command(settings)

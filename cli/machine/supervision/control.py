@@ -19,8 +19,8 @@ from dray.errors import Unavailable
 __all__ = ["ask", "listening", "serve"]
 
 MESSAGE_BYTES_MAX: Final = 65_536  # the longest message is a log tail
-ASK_LIMIT_S: Final = 5.0  # from accepting a connection to its request
-ANSWER_LIMIT_S: Final = 300.0  # some daemons may take 90 s to stop
+REQUEST_TIMEOUT_S: Final = 5.0  # from accepting a connection to its request
+RESPONSE_TIMEOUT_S: Final = 300.0  # some daemons may take 90 s to stop
 BACKLOG: Final = 16
 _RESPONSE_PREFIX: Final = b"done "  # an empty message would look like a closed connection
 
@@ -51,7 +51,7 @@ async def serve(server: socket.socket, answer: Callable[[str], Awaitable[str]]) 
         connection, _ = await loop.sock_accept(server)
         with connection:
             try:
-                async with asyncio.timeout(ASK_LIMIT_S):
+                async with asyncio.timeout(REQUEST_TIMEOUT_S):
                     request = await loop.sock_recv(connection, MESSAGE_BYTES_MAX)
             except (ConnectionError, TimeoutError):
                 continue
@@ -77,7 +77,7 @@ async def ask(path: Path, question: str) -> str | None:
             return None
         try:
             await loop.sock_sendall(connection, question.encode())
-            async with asyncio.timeout(ANSWER_LIMIT_S):
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 response = await loop.sock_recv(connection, MESSAGE_BYTES_MAX)
         except (ConnectionError, TimeoutError):
             response = b""

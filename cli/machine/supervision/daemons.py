@@ -30,14 +30,14 @@ class Daemon:
     settings: Path
     command: tuple[str, ...]
     sockets: tuple[Path, ...] = ()
-    stop_limit_s: float = 90.0
+    stop_timeout_s: float = 90.0
 
 
 def daemons_of(layout: Layout) -> tuple[Daemon, ...]:
     """Return all daemons that a host may run, in start order."""
     store = layout.store_settings
     start = (sys.executable, "-P", "-m", "dray.cli.machine.store.start", str(store))
-    etcd = Daemon("etcd", store, start, stop_limit_s=10.0)
+    etcd = Daemon("etcd", store, start, stop_timeout_s=10.0)
     settings = layout.node_settings
     api = Daemon(
         "docker-api",

@@ -18,7 +18,7 @@ from dray.errors import FailedPrecondition
 
 __all__ = ["run_daemons"]
 
-NOTHING_YET: Final = "this machine is not in a cluster yet: `dray init` or `dray join`"
+NOT_IN_CLUSTER_MESSAGE: Final = "this machine is not in a cluster yet: `dray init` or `dray join`"
 
 
 async def run_daemons(layout: Layout, say: Callable[[str], None]) -> None:
@@ -49,7 +49,7 @@ async def run_daemons(layout: Layout, say: Callable[[str], None]) -> None:
         return ""
 
     if not await asyncio.to_thread(lambda: any(daemon.settings.exists() for daemon in daemons)):
-        say(NOTHING_YET)
+        say(NOT_IN_CLUSTER_MESSAGE)
     try:
         async with listening(control_socket(layout)) as server, asyncio.TaskGroup() as group:
             group.create_task(supervisor.follow(), name="follow")

@@ -10,30 +10,30 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final, Protocol
 
-from dray.cli.machine.core.units import STATE_PROPERTIES, runs, unit_text
+from dray.cli.machine.core.units import STATE_PROPERTIES, is_unit_running, unit_text
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.supervision.control import ask
 from dray.cli.machine.supervision.daemons import Daemon, daemons_of
 from dray.errors import FailedPrecondition
 
 __all__ = [
+    "ForegroundServices",
     "Services",
     "Systemd",
-    "Unattended",
     "control_socket",
-    "has_own_api",
+    "detect_services",
+    "has_custom_api_unit",
     "has_systemd",
-    "services_of_this_machine",
 ]
 
 LOG_LINES_SHOWN: Final = 15
-CALL_LIMIT_S: Final = 300.0  # a daemon may take 90 s to stop, the node even longer
-NOT_LOADED: Final = 5  # exit status of `systemctl stop` for an unknown unit
+COMMAND_TIMEOUT_S: Final = 300.0  # a daemon may take 90 s to stop, the node even longer
+EXIT_NOT_LOADED: Final = 5  # exit status of `systemctl stop` for an unknown unit
 # A unit's boot dependencies are met by the time a user types a command. systemd would still wait
 # for them, on some hosts for two minutes, such as for an unplugged network card.
-AT_ONCE: Final = "--job-mode=ignore-dependencies"
-FIRST_SOCKET: Final = 3  # the first descriptor that systemd passes: `sd_listen_fds`
-PACKAGED: Final = Path(__file__).parents[1] / "units"
+IGNORE_DEPENDENCIES: Final = "--job-mode=ignore-dependencies"
+FIRST_SOCKET_FD: Final = 3  # the first descriptor that systemd passes: `sd_listen_fds`
+PACKAGED_UNITS: Final = Path(__file__).parents[1] / "units"
 # `dray run` keeps running through an upgrade. An older release exits, with all its daemons, when it
 # is asked to start one that it does not know.
 _ALWAYS_KNOWN: Final = frozenset({"etcd", "scheduler", "node"})
@@ -67,12 +67,12 @@ async def _call(*command: str) -> tuple[int, str]:
         stderr=asyncio.subprocess.STDOUT,
     )
     try:
-        async with asyncio.timeout(CALL_LIMIT_S):
+        async with asyncio.timeout(COMMAND_TIMEOUT_S):
             output, _ = await process.communicate()
     except TimeoutError:
         process.kill()
         await process.wait()
-        return -1, f"no answer within {CALL_LIMIT_S:.0f} s"
+        return -1, f"no answer within {COMMAND_TIMEOUT_S:.0f} s"
     return process.returncode or 0, output.decode(errors="replace").strip()
 
 
@@ -92,7 +92,7 @@ class Systemd:
             FailedPrecondition: Its program is missing, systemd refuses, or the administrator has
                 written a unit of that name.
         """
-        if name == "docker-api" and await asyncio.to_thread(has_own_api, self._units):
+        if name == "docker-api" and await asyncio.to_thread(has_custom_api_unit, self._units):
             raise FailedPrecondition(
                 f"{self._units / _unit_name(name)} is not dray's own and is kept, so this machine "
                 "does not serve the Docker API of its cluster",
@@ -103,7 +103,7 @@ class Systemd:
         first, *_ = self._units_of(name)
         await self._systemctl("daemon-reload")
         await self._systemctl("enable", first)
-        await self._systemctl("start", AT_ONCE, first)
+        await self._systemctl("start", IGNORE_DEPENDENCIES, first)
 
     async def stop(self, name: str) -> None:
         """Stop, disable and remove a unit.
@@ -111,10 +111,10 @@ class Systemd:
         Raises:
             FailedPrecondition: systemd refuses.
         """
-        if name == "docker-api" and await asyncio.to_thread(has_own_api, self._units):
+        if name == "docker-api" and await asyncio.to_thread(has_custom_api_unit, self._units):
             return
         units = self._units_of(name)
-        await self._systemctl("stop", *units, also=NOT_LOADED)
+        await self._systemctl("stop", *units, also=EXIT_NOT_LOADED)
         files = [self._units / unit for unit in units]
         if await asyncio.to_thread(files[0].exists):
             await self._systemctl("disable", units[0])
@@ -128,7 +128,7 @@ class Systemd:
         Raises:
             FailedPrecondition: systemd refuses.
         """
-        await self._systemctl("restart", AT_ONCE, _unit_name(name))
+        await self._systemctl("restart", IGNORE_DEPENDENCIES, _unit_name(name))
 
     async def failure(self, name: str) -> str:
         """Return the end of a unit's journal; an empty text if the unit runs."""
@@ -136,7 +136,7 @@ class Systemd:
         _, state = await self._call(
             "systemctl", "show", f"--property={properties}", _unit_name(name)
         )
-        if runs(state, time.monotonic()):
+        if is_unit_running(state, time.monotonic()):
             return ""
         options = ("--quiet", "--no-pager", "--output=cat", f"--lines={LOG_LINES_SHOWN}")
         # The daemon's own output; else systemd's messages, such as a failure to execute it.
@@ -162,12 +162,12 @@ class Systemd:
         *sockets, name = self._units_of(daemon.name)
         command = (program, *daemon.command[1:])
         if sockets:
-            numbers = range(FIRST_SOCKET, FIRST_SOCKET + len(daemon.sockets))
+            numbers = range(FIRST_SOCKET_FD, FIRST_SOCKET_FD + len(daemon.sockets))
             command = (*command, "--listeners", ",".join(map(str, numbers)))
-        (packaged,) = PACKAGED.rglob(name)
+        (packaged,) = PACKAGED_UNITS.rglob(name)
         (self._units / name).write_text(unit_text(packaged.read_text("utf-8"), command), "utf-8")
         for socket_unit in sockets:
-            (packaged,) = PACKAGED.rglob(socket_unit)
+            (packaged,) = PACKAGED_UNITS.rglob(socket_unit)
             (self._units / socket_unit).write_text(packaged.read_text("utf-8"), "utf-8")
 
     async def _systemctl(self, *words: str, also: int = 0) -> None:
@@ -176,7 +176,7 @@ class Systemd:
             raise FailedPrecondition(f"systemctl {' '.join(words)}: {output}")
 
 
-class Unattended:
+class ForegroundServices:
     """Controls the daemons through `dray run`, on a host without systemd.
 
     The settings files determine which daemons a host has, so no other state is kept.
@@ -186,7 +186,7 @@ class Unattended:
         """Use the host's control socket."""
         self._socket = control_socket(layout)
 
-    async def is_attended(self) -> bool:
+    async def is_supervisor_running(self) -> bool:
         """Return whether `dray run` runs on this host now."""
         return await ask(self._socket, "") is not None
 
@@ -213,9 +213,9 @@ class Unattended:
         return name in _ALWAYS_KNOWN or bool(await ask(self._socket, f"has {name}"))
 
 
-def services_of_this_machine(layout: Layout) -> Services:
+def detect_services(layout: Layout) -> Services:
     """Return systemd's units where systemd is the init system, else what `dray run` runs."""
-    return Systemd(layout) if has_systemd(layout) else Unattended(layout)
+    return Systemd(layout) if has_systemd(layout) else ForegroundServices(layout)
 
 
 def has_systemd(layout: Layout) -> bool:
@@ -223,7 +223,7 @@ def has_systemd(layout: Layout) -> bool:
     return (layout.root / "run/systemd/system").is_dir()
 
 
-def has_own_api(units: Path) -> bool:
+def has_custom_api_unit(units: Path) -> bool:
     """Return whether the Docker API's unit was written by hand, as an older manual advised.
 
     Such a unit serves a socket that the user's containers have mounted.

@@ -15,21 +15,21 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from dray.cli.docker_api.listening import listening
-from dray.cli.machine.core.units import settled
+from dray.cli.docker_api.listening import listen_on_unix_socket
+from dray.cli.machine.core.units import is_stable
 from dray.cli.machine.supervision.daemons import Daemon
-from dray.cli.processes import end_process, last_lines, start_process, trim_log
+from dray.cli.processes import last_lines, start_process, stop_process, trim_log
 from dray.errors import FailedPrecondition
 from dray.retry import Backoff
 
 __all__ = ["Supervisor"]
 
-LOOK_EVERY_S: Final = 0.25  # for new settings and long logs
-SAID_CHARS_MAX: Final = 200  # of an exited daemon's last log line
+POLL_INTERVAL_S: Final = 0.25  # for new settings and long logs
+LAST_LINE_CHARS_MAX: Final = 200  # of an exited daemon's last log line
 HEALTHY_AFTER_S: Final = 60.0  # running this long resets the backoff
 RESTART: Final = Backoff(first_s=0.5, max_s=10.0)
 # The node reports its shutdown to the next leader, which stores it in etcd.
-END_ORDER: Final = ("docker-api", "scheduler", "node", "etcd")
+STOP_ORDER: Final = ("docker-api", "scheduler", "node", "etcd")
 
 
 @dataclass(slots=True)
@@ -46,7 +46,7 @@ class _Supervised:
     task: asyncio.Task[None]
     restarts: int = 0
     up_since_s: float | None = None
-    is_wanted_now: asyncio.Event = field(default_factory=asyncio.Event)
+    skip_backoff: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,14 +97,14 @@ class Supervisor:
             new = present - self._stopped - self._supervised.keys()
             if first := next((name for name in self._daemons if name in new), ""):
                 self._supervise(first)
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def start(self, name: str) -> None:
         """Start a daemon, even one that was stopped; a running one is left alone."""
         self._stopped.discard(name)
         self._supervise(name)
         self._supervised[name].restarts = 0
-        self._supervised[name].is_wanted_now.set()
+        self._supervised[name].skip_backoff.set()
 
     async def stop(self, name: str) -> None:
         """End a daemon; it stays away until it is started, or its settings are recreated."""
@@ -124,14 +124,14 @@ class Supervisor:
             return ""
         if supervised is not None and supervised.up_since_s is not None:
             up_s = asyncio.get_running_loop().time() - supervised.up_since_s
-            if settled(supervised.restarts, up_s):
+            if is_stable(supervised.restarts, up_s):
                 return ""
         lines = await asyncio.to_thread(last_lines, self._log_of(name))
         return "\n".join(lines) or f"{name} does not run, and has no output"
 
     async def end(self) -> None:
         """Stop all daemons, one after the other. Containers keep running."""
-        for name in END_ORDER:
+        for name in STOP_ORDER:
             await self._stop_daemon(name)
             await self._close_sockets(name)
 
@@ -177,7 +177,7 @@ class Supervisor:
         if daemon.name not in self._sockets:
             with contextlib.ExitStack() as stack:
                 opened = [
-                    await asyncio.to_thread(stack.enter_context, listening(path))
+                    await asyncio.to_thread(stack.enter_context, listen_on_unix_socket(path))
                     for path in daemon.sockets
                 ]
                 self._sockets[daemon.name] = _ActivationSockets(opened, stack.pop_all())
@@ -203,10 +203,10 @@ class Supervisor:
             self._report(f"{daemon.name:<10} {reason}; restarting it in {delay_s:.1f} s")
             supervised = self._supervised[daemon.name]
             supervised.restarts += 1
-            supervised.is_wanted_now.clear()
+            supervised.skip_backoff.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(delay_s):
-                    await supervised.is_wanted_now.wait()
+                    await supervised.skip_backoff.wait()
 
     async def _run_once(self, daemon: Daemon) -> tuple[float, str]:
         """Run a daemon until it exits; return how long it ran, in seconds, and why it exited.
@@ -231,13 +231,13 @@ class Supervisor:
             status = await process.wait()
         finally:
             supervised.up_since_s = None
-            if not await end_process(process, daemon.stop_limit_s):
+            if not await stop_process(process, daemon.stop_timeout_s):
                 self._report(
-                    f"{daemon.name:<10} did not stop within {daemon.stop_limit_s:.0f} s, and was "
+                    f"{daemon.name:<10} did not stop within {daemon.stop_timeout_s:.0f} s, and was "
                     "killed"
                 )
         if daemon.sockets and status == 0:
             return loop.time() - began_s, ""
         lines = await asyncio.to_thread(last_lines, log)
-        suffix = f"; its last output: {lines[-1][:SAID_CHARS_MAX]}" if lines else ""
+        suffix = f"; its last output: {lines[-1][:LAST_LINE_CHARS_MAX]}" if lines else ""
         return loop.time() - began_s, f"ended with status {status}{suffix}"

@@ -8,14 +8,14 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from dray.cli.docker_api.core.compose_form import ComposeForm, Known
+from dray.cli.docker_api.core.compose_conversion import ComposeFileBuilder, KnownNames
 from dray.cli.docker_api.core.names import ProjectNames
-from dray.cli.docker_api.core.requests import part, parts, text, text_map
+from dray.cli.docker_api.core.requests import get_object, get_objects, get_string, get_string_map
 from dray.cli.docker_api.core.values import Json
-from dray.cli.swarm.core.data import Data, data_of, home_constraints, is_global
-from dray.cli.swarm.core.listing import Listing, Stack, stack_of
-from dray.cli.swarm.core.machines import Machine, constraints
-from dray.cli.swarm.core.tidy import tidy
+from dray.cli.swarm.core.listing import Stack, SwarmSnapshot, stack_of
+from dray.cli.swarm.core.local_data import Data, data_constraints, find_service_data, is_global
+from dray.cli.swarm.core.node_mapping import SwarmNode, translate_constraints
+from dray.cli.swarm.core.tidy import simplify_compose_file
 from dray.errors import InvalidRequest, NotFound
 from dray.model import ConfigSpec, NetworkSpec, SecretSpec, VolumeSpec
 from dray.templates.swarm import has_placeholders
@@ -47,13 +47,13 @@ class StackFiles:
 
 def entry_name(listed: Json) -> str:
     """Return the name of a network, config or secret."""
-    return text(part(listed, "Spec") or listed, "Name")
+    return get_string(get_object(listed, "Spec") or listed, "Name")
 
 
 def stack_files(
     stack: Stack,
-    listing: Listing,
-    machines: Collection[Machine],
+    listing: SwarmSnapshot,
+    machines: Collection[SwarmNode],
     ended: Collection[str],
     strangers: Collection[str] = (),
 ) -> StackFiles:
@@ -69,11 +69,11 @@ def stack_files(
     Raises:
         DrayError: A service cannot be expressed in Compose; the message names it.
     """
-    form = ComposeForm(_project_names(stack, listing), _known_names(listing))
+    form = ComposeFileBuilder(_project_names(stack, listing), _known_names(listing))
     services: dict[str, Json] = {}
     data_by_service: dict[str, Data] = {}
     for name, service in stack.services.items():
-        data_by_service[name] = data_of(service, listing)
+        data_by_service[name] = find_service_data(service, listing)
         spec = _migrated_spec(service, listing, machines, strangers)
         try:
             definition = form.file(name, spec)["services"][name]
@@ -91,23 +91,25 @@ def stack_files(
     _declare_networks(form.sections, stack, listing)
     _declare_volumes(form.sections, stack, data_by_service)
     file = {"name": stack.project, "services": services, **form.sections}
-    return StackFiles(tidy(file), configs)
+    return StackFiles(simplify_compose_file(file), configs)
 
 
 def _migrated_spec(
-    service: Json, listing: Listing, machines: Collection[Machine], strangers: Iterable[str]
+    service: Json, listing: SwarmSnapshot, machines: Collection[SwarmNode], strangers: Iterable[str]
 ) -> Json:
     """Return a service's spec, with its actual ports and constraints that keep it with its data."""
-    spec = dict(part(service, "Spec"))
-    endpoint = part(spec, "EndpointSpec")
+    spec = dict(get_object(service, "Spec"))
+    endpoint = get_object(spec, "EndpointSpec")
     # Keep the ports that the Swarm assigned dynamically.
-    if ports := parts(part(service, "Endpoint"), "Ports") or parts(endpoint, "Ports"):
+    if ports := get_objects(get_object(service, "Endpoint"), "Ports") or get_objects(
+        endpoint, "Ports"
+    ):
         spec["EndpointSpec"] = endpoint | {"Ports": ports}
-    template = dict(part(spec, "TaskTemplate"))
-    placement = dict(part(template, "Placement"))
-    pins = home_constraints(service, listing)
-    translated = constraints([*(placement.get("Constraints") or ()), *pins], machines)
-    data = data_of(service, listing)
+    template = dict(get_object(spec, "TaskTemplate"))
+    placement = dict(get_object(template, "Placement"))
+    pins = data_constraints(service, listing)
+    translated = translate_constraints([*(placement.get("Constraints") or ()), *pins], machines)
+    data = find_service_data(service, listing)
     if data.is_local and len(data.homes) > 1 and not is_global(service):
         translated += [f"node.hostname != {node_name}" for node_name in strangers]
     template["Placement"] = placement | {"Constraints": list(dict.fromkeys(translated))}
@@ -118,7 +120,7 @@ def _migrated_spec(
 # --- what services refer to ---
 
 
-def _known_names(listing: Listing) -> Known:
+def _known_names(listing: SwarmSnapshot) -> KnownNames:
     by_section: dict[str, dict[str, str]] = {}
     sections = {
         "networks": listing.networks,
@@ -129,17 +131,17 @@ def _known_names(listing: Listing) -> Known:
         names = by_section[section] = {}
         for entry in entries:
             name = entry_name(entry)
-            names[text(entry, "ID") or text(entry, "Id")] = names[name] = name
+            names[get_string(entry, "ID") or get_string(entry, "Id")] = names[name] = name
     return by_section
 
 
-def _project_names(stack: Stack, listing: Listing) -> ProjectNames:
+def _project_names(stack: Stack, listing: SwarmSnapshot) -> ProjectNames:
     """Return the resources that the stack's services may use, by their keys in the file."""
     mounts = (
         mount
         for service in stack.services.values()
-        for mount in parts(_container(service), "Mounts")
-        if text(mount, "Type") == "volume" and text(mount, "Source")
+        for mount in get_objects(_container(service), "Mounts")
+        if get_string(mount, "Type") == "volume" and get_string(mount, "Source")
     )
     own_networks = [network for network in listing.networks if stack_of(network) == stack.name]
     return ProjectNames(
@@ -164,7 +166,7 @@ def _project_names(stack: Stack, listing: Listing) -> ProjectNames:
 
 
 def _container(service: Json) -> Json:
-    return part(part(part(service, "Spec"), "TaskTemplate"), "ContainerSpec")
+    return get_object(get_object(get_object(service, "Spec"), "TaskTemplate"), "ContainerSpec")
 
 
 def _assign_keys(stack: Stack, names: Iterable[str]) -> Iterable[tuple[str, str]]:
@@ -193,7 +195,7 @@ def _unused_key(key: str, taken: Collection[str]) -> str:
 
 
 def _declare_networks(
-    sections: Mapping[str, dict[str, Json]], stack: Stack, listing: Listing
+    sections: Mapping[str, dict[str, Json]], stack: Stack, listing: SwarmSnapshot
 ) -> None:
     """Define the stack's own networks; others stay external unless internal or encrypted."""
     listed = {entry_name(network): network for network in listing.networks}
@@ -202,7 +204,7 @@ def _declare_networks(
         name = entry.get("name", "")
         network = listed.get(name, {})
         definition: Json = {"internal": True} if network.get("Internal") else {}
-        options = text_map(network, "Options")
+        options = get_string_map(network, "Options")
         if _ENCRYPTED in options:
             definition["driver_opts"] = {_ENCRYPTED: options[_ENCRYPTED] or "true"}
         if name and name != f"{stack.project}_{key}":
@@ -232,15 +234,17 @@ def _declare_volumes(
             entries[key] = {"external": True, "name": name}
 
 
-def _extract_configs(sections: Mapping[str, dict[str, Json]], listing: Listing) -> dict[str, bytes]:
+def _extract_configs(
+    sections: Mapping[str, dict[str, Json]], listing: SwarmSnapshot
+) -> dict[str, bytes]:
     """Point the configs at files beside the Compose file, and return those files' contents."""
-    listed = {entry_name(config): part(config, "Spec") for config in listing.configs}
+    listed = {entry_name(config): get_object(config, "Spec") for config in listing.configs}
     entries = sections.get("configs", {})
     contents = {}
     for key, entry in entries.items():
         spec = listed[entry["name"]]
         path = f"{_CONFIGS_DIRECTORY}/{key}"
-        contents[path] = base64.b64decode(text(spec, "Data"))
-        driver = text(part(spec, "Templating"), "Name")
+        contents[path] = base64.b64decode(get_string(spec, "Data"))
+        driver = get_string(get_object(spec, "Templating"), "Name")
         entries[key] = {"file": f"./{path}", **({"template_driver": driver} if driver else {})}
     return contents

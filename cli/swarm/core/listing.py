@@ -6,15 +6,23 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from dray.cli.docker_api.core.names import NO_STACK, STACK_LABEL
-from dray.cli.docker_api.core.requests import part, text, text_map
+from dray.cli.docker_api.core.requests import get_object, get_string, get_string_map
 from dray.cli.docker_api.core.values import Json
 from dray.compose.canonical.implied import project_name_of
 
-__all__ = ["Listing", "Stack", "host_name", "is_down", "labels_of", "stack_of", "stacks"]
+__all__ = [
+    "Stack",
+    "SwarmSnapshot",
+    "group_into_stacks",
+    "host_name",
+    "is_down",
+    "labels_of",
+    "stack_of",
+]
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class SwarmSnapshot:
     """A Swarm's objects, as a manager's API returns them.
 
     Attributes:
@@ -34,7 +42,7 @@ class Listing:
     networks: tuple[Json, ...] = ()
     configs: tuple[Json, ...] = ()
     secrets: tuple[Json, ...] = ()
-    network_folders: tuple[str, ...] = ()
+    network_mount_points: tuple[str, ...] = ()
     held: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
 
 
@@ -55,17 +63,17 @@ class Stack:
 
 def host_name(node: Json) -> str:
     """Return a Swarm node's host name."""
-    return text(part(node, "Description"), "Hostname")
+    return get_string(get_object(node, "Description"), "Hostname")
 
 
 def is_down(node: Json) -> bool:
     """Return whether the Swarm has lost a node; one that joined again has such an entry, too."""
-    return text(part(node, "Status"), "State") == "down"
+    return get_string(get_object(node, "Status"), "State") == "down"
 
 
 def labels_of(listed: Json) -> dict[str, str]:
     """Return the labels of something that is listed; only networks have them at the top."""
-    return text_map(part(listed, "Spec") or listed, "Labels")
+    return get_string_map(get_object(listed, "Spec") or listed, "Labels")
 
 
 def stack_of(listed: Json) -> str:
@@ -73,11 +81,11 @@ def stack_of(listed: Json) -> str:
     return labels_of(listed).get(STACK_LABEL, "")
 
 
-def stacks(services: Iterable[Json]) -> tuple[Stack, ...]:
+def group_into_stacks(services: Iterable[Json]) -> tuple[Stack, ...]:
     """Return the stacks by name; the services without one come last."""
     by_stack: dict[str, dict[str, Json]] = {}
     for service in services:
-        name = text(part(service, "Spec"), "Name")
+        name = get_string(get_object(service, "Spec"), "Name")
         stack = stack_of(service)
         short_name = name.removeprefix(f"{stack}_") if stack else name
         by_stack.setdefault(stack, {})[short_name] = service

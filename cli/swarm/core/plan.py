@@ -6,17 +6,25 @@ import enum
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from dray.cli.docker_api.core.requests import part, parts, text
+from dray.cli.docker_api.core.requests import get_object, get_objects, get_string
 from dray.cli.docker_api.core.values import Json
-from dray.cli.swarm.core.data import active_tasks, data_of, is_global, lost_nodes
-from dray.cli.swarm.core.listing import Listing, Stack
-from dray.cli.swarm.core.machines import Machine
-from dray.templates.swarm import Reach, reach
+from dray.cli.swarm.core.listing import Stack, SwarmSnapshot
+from dray.cli.swarm.core.local_data import active_tasks, find_service_data, is_global, lost_nodes
+from dray.cli.swarm.core.node_mapping import SwarmNode
+from dray.templates.swarm import ValueScope, value_scope
 
-__all__ = ["Move", "Plan", "ServiceMove", "StackMove", "WrittenStack", "ended_services", "plan_of"]
+__all__ = [
+    "MigrationStrategy",
+    "Plan",
+    "ServiceMigration",
+    "StackMigration",
+    "WrittenStack",
+    "ended_services",
+    "plan_migration",
+]
 
 
-class Move(enum.Enum):
+class MigrationStrategy(enum.Enum):
     """How a service is migrated."""
 
     BESIDE = "beside"
@@ -28,7 +36,7 @@ class Move(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class ServiceMove:
+class ServiceMigration:
     """The migration plan for one service.
 
     Attributes:
@@ -44,14 +52,14 @@ class ServiceMove:
     name: str
     swarm_id: str
     count: str
-    move: Move
+    move: MigrationStrategy
     reason: str = ""
     nodes: tuple[str, ...] = ()
     ports: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class StackMove:
+class StackMigration:
     """The migration plan for one stack.
 
     Attributes:
@@ -67,7 +75,7 @@ class StackMove:
     stack: str
     project: str
     file: str
-    services: tuple[ServiceMove, ...] = ()
+    services: tuple[ServiceMigration, ...] = ()
     secrets: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
@@ -82,11 +90,11 @@ class Plan:
         steps: Stacks one after the other; those that share networks are one step.
     """
 
-    machines: tuple[Machine, ...]
-    steps: tuple[tuple[StackMove, ...], ...]
+    machines: tuple[SwarmNode, ...]
+    steps: tuple[tuple[StackMigration, ...], ...]
 
     @property
-    def stacks(self) -> tuple[StackMove, ...]:
+    def stacks(self) -> tuple[StackMigration, ...]:
         """All stacks, in the order in which they move."""
         return tuple(stack for step in self.steps for stack in step)
 
@@ -98,7 +106,7 @@ class Plan:
         }
 
 
-def _plain_machine(machine: Machine) -> Json:
+def _plain_machine(machine: SwarmNode) -> Json:
     availability = machine.availability
     return {
         "name": machine.name,
@@ -109,7 +117,7 @@ def _plain_machine(machine: Machine) -> Json:
     }
 
 
-def _plain_stack(stack: StackMove) -> Json:
+def _plain_stack(stack: StackMigration) -> Json:
     return {
         "stack": stack.stack,
         "project": stack.project,
@@ -134,7 +142,7 @@ def _plain_stack(stack: StackMove) -> Json:
 # --- services ---
 
 
-def ended_services(stack: Stack, listing: Listing) -> frozenset[str]:
+def ended_services(stack: Stack, listing: SwarmSnapshot) -> frozenset[str]:
     """Return the services that have completed: jobs, and others that are not restarted."""
     return frozenset(
         name
@@ -146,18 +154,18 @@ def ended_services(stack: Stack, listing: Listing) -> frozenset[str]:
 
 
 def _can_complete(service: Json) -> bool:
-    spec = part(service, "Spec")
-    mode = part(spec, "Mode")
+    spec = get_object(service, "Spec")
+    mode = get_object(spec, "Mode")
     if any(mode.get(kind) is not None for kind in ("ReplicatedJob", "GlobalJob")):
         return True
-    policy = part(part(spec, "TaskTemplate"), "RestartPolicy")
-    return text(policy, "Condition") in ("none", "on-failure")
+    policy = get_object(get_object(spec, "TaskTemplate"), "RestartPolicy")
+    return get_string(policy, "Condition") in ("none", "on-failure")
 
 
-def _has_completed_task(service: Json, listing: Listing) -> bool:
+def _has_completed_task(service: Json, listing: SwarmSnapshot) -> bool:
     return any(
-        text(task, "ServiceID") == text(service, "ID")
-        and text(part(task, "Status"), "State") == "complete"
+        get_string(task, "ServiceID") == get_string(service, "ID")
+        and get_string(get_object(task, "Status"), "State") == "complete"
         for task in listing.tasks
     )
 
@@ -165,71 +173,76 @@ def _has_completed_task(service: Json, listing: Listing) -> bool:
 def _plan_service(
     name: str,
     service: Json,
-    listing: Listing,
+    listing: SwarmSnapshot,
     names: Mapping[str, str],
     *,
     has_ended: bool,
-) -> ServiceMove:
-    data = data_of(service, listing)
-    ports = parts(part(service, "Endpoint"), "Ports")
-    move, reason = Move.BESIDE, ""
+) -> ServiceMigration:
+    data = find_service_data(service, listing)
+    ports = get_objects(get_object(service, "Endpoint"), "Ports")
+    move, reason = MigrationStrategy.BESIDE, ""
     if has_ended:
-        move, reason = Move.ENDED, "it has completed"
-    elif text(service, "ID") in listing.held:
-        move, reason = Move.PAUSED, "it was stopped for the move"
+        move, reason = MigrationStrategy.ENDED, "it has completed"
+    elif get_string(service, "ID") in listing.held:
+        move, reason = MigrationStrategy.PAUSED, "it was stopped for the move"
     elif data.is_sole:
         what = ", ".join((*data.volumes, *data.folders)) or "shared data"
-        move, reason = Move.PAUSED, f"only one task at a time may write to {what}"
+        move, reason = MigrationStrategy.PAUSED, f"only one task at a time may write to {what}"
     elif _is_on_host_network(service):
-        move, reason = Move.PAUSED, "it uses the network of its host"
-    return ServiceMove(
+        move, reason = MigrationStrategy.PAUSED, "it uses the network of its host"
+    return ServiceMigration(
         name,
-        text(service, "ID"),
+        get_string(service, "ID"),
         _replica_count(service),
         move,
         reason,
         tuple(sorted(names[node_id] for node_id in data.homes if node_id in names))
         if data.is_local
         else (),
-        tuple(f"{port.get('PublishedPort')}/{text(port, 'Protocol') or 'tcp'}" for port in ports),
+        tuple(
+            f"{port.get('PublishedPort')}/{get_string(port, 'Protocol') or 'tcp'}" for port in ports
+        ),
     )
 
 
 def _is_on_host_network(service: Json) -> bool:
-    networks = parts(part(part(service, "Spec"), "TaskTemplate"), "Networks")
-    return any(text(network, "Target") == "host" for network in networks)
+    networks = get_objects(get_object(get_object(service, "Spec"), "TaskTemplate"), "Networks")
+    return any(get_string(network, "Target") == "host" for network in networks)
 
 
 def _replica_count(service: Json) -> str:
     if is_global(service):
         return "global"
-    mode = part(part(service, "Spec"), "Mode")
-    job = part(mode, "ReplicatedJob")
-    replicas = job.get("TotalCompletions") if job else part(mode, "Replicated").get("Replicas")
+    mode = get_object(get_object(service, "Spec"), "Mode")
+    job = get_object(mode, "ReplicatedJob")
+    replicas = (
+        job.get("TotalCompletions") if job else get_object(mode, "Replicated").get("Replicas")
+    )
     return str(1 if replicas is None else replicas)
 
 
-def _notes(service: Json, listing: Listing) -> Iterable[str]:
+def _notes(service: Json, listing: SwarmSnapshot) -> Iterable[str]:
     """Yield the ways in which a service will behave differently than in the Swarm."""
-    container = part(part(part(service, "Spec"), "TaskTemplate"), "ContainerSpec")
+    container = get_object(get_object(get_object(service, "Spec"), "TaskTemplate"), "ContainerSpec")
     has_host_port = any(
-        text(port, "PublishMode") == "host" for port in parts(part(service, "Endpoint"), "Ports")
+        get_string(port, "PublishMode") == "host"
+        for port in get_objects(get_object(service, "Endpoint"), "Ports")
     )
-    if has_host_port and not part(container, "Healthcheck"):
+    if has_host_port and not get_object(container, "Healthcheck"):
         yield (
             "once dray's container runs, its port leads there: add a health check, so that "
             "this happens when it is ready"
         )
-    data = data_of(service, listing)
+    data = find_service_data(service, listing)
     if data.folders and len(data.homes) > 1 and not is_global(service):
         yield f"all replicas run on one machine, because they mount {', '.join(data.folders)}"
 
 
 def _problems(
-    service: Json, listing: Listing, *, has_ended: bool, is_placed: bool
+    service: Json, listing: SwarmSnapshot, *, has_ended: bool, is_placed: bool
 ) -> Iterable[str]:
     """Yield the problems that block a service's migration."""
-    data = data_of(service, listing)
+    data = find_service_data(service, listing)
     for node_id, name in lost_nodes(service, listing).items():
         yield (
             f"the Swarm believes that its task on {name} is running, but that machine is "
@@ -241,13 +254,13 @@ def _problems(
             f"({', '.join((*data.volumes, *data.folders))}): name that machine in the file, with "
             "a constraint such as `node.hostname == n1`"
         )
-    per_slot = [name for name in data.volumes if reach(name) is Reach.SLOT]
+    per_slot = [name for name in data.volumes if value_scope(name) is ValueScope.SLOT]
     if per_slot and len(data.homes) > 1 and not is_global(service):
         yield f"each replica has its own data ({', '.join(per_slot)}): move those volumes by hand"
     if (
         _can_complete(service)
         and not has_ended
-        and "Job" in "".join(part(part(service, "Spec"), "Mode"))
+        and "Job" in "".join(get_object(get_object(service, "Spec"), "Mode"))
     ):
         yield "it is a job that is still running: wait for it"
 
@@ -272,10 +285,10 @@ class WrittenStack:
     placed: frozenset[str] = frozenset()
 
 
-def plan_of(
-    listing: Listing,
+def plan_migration(
+    listing: SwarmSnapshot,
     stacks: Iterable[Stack],
-    machines: tuple[Machine, ...],
+    machines: tuple[SwarmNode, ...],
     written: Mapping[str, WrittenStack],
 ) -> Plan:
     """Return the migration plan.
@@ -297,8 +310,8 @@ def plan_of(
 
 
 def _plan_stack(
-    stack: Stack, listing: Listing, names: Mapping[str, str], written: WrittenStack
-) -> StackMove:
+    stack: Stack, listing: SwarmSnapshot, names: Mapping[str, str], written: WrittenStack
+) -> StackMigration:
     ended = ended_services(stack, listing)
     services, notes, problems = [], [], list(written.problems)
     for name, service in stack.services.items():
@@ -310,9 +323,9 @@ def _plan_stack(
         )
         problems += [f"{name}: {problem}" for problem in blockers]
     templates = {
-        text(part(secret, "Spec"), "Name")
+        get_string(get_object(secret, "Spec"), "Name")
         for secret in listing.secrets
-        if part(part(secret, "Spec"), "Templating")
+        if get_object(get_object(secret, "Spec"), "Templating")
     }
     problems += [
         f"secret {name} is a template, and the Swarm only reveals it filled in: write "
@@ -320,7 +333,7 @@ def _plan_stack(
         for name in written.secrets
         if name in templates
     ]
-    return StackMove(
+    return StackMigration(
         stack.name,
         stack.project,
         written.file,
@@ -331,18 +344,20 @@ def _plan_stack(
     )
 
 
-def _shared_networks(stack: Stack, listing: Listing) -> frozenset[str]:
+def _shared_networks(stack: Stack, listing: SwarmSnapshot) -> frozenset[str]:
     """Return the ids of the overlay networks that a stack's services are attached to."""
     overlay_ids = {
-        text(network, "Id")
+        get_string(network, "Id")
         for network in listing.networks
-        if text(network, "Name") not in ("host", "none", "bridge", "ingress")
+        if get_string(network, "Name") not in ("host", "none", "bridge", "ingress")
     }
     return frozenset(
-        text(network, "Target")
+        get_string(network, "Target")
         for service in stack.services.values()
-        for network in parts(part(part(service, "Spec"), "TaskTemplate"), "Networks")
-        if text(network, "Target") in overlay_ids
+        for network in get_objects(
+            get_object(get_object(service, "Spec"), "TaskTemplate"), "Networks"
+        )
+        if get_string(network, "Target") in overlay_ids
     )
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 from dray.cli.docker_api.core.values import Json
 from dray.units import format_bytes, format_cpus, format_duration, parse_cpus, parse_duration
 
-__all__ = ["tidy"]
+__all__ = ["simplify_compose_file"]
 
 _DURATION_KEYS: Final = frozenset(
     {
@@ -37,7 +37,7 @@ _DEFAULT_DEPLOY: Final[Json] = {
 }
 
 
-def tidy(file: Json) -> Json:
+def simplify_compose_file(file: Json) -> Json:
     """Return an equivalent but shorter Compose file."""
     services = {name: _simplify_service(service) for name, service in file["services"].items()}
     result = file | {"services": services}

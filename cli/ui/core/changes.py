@@ -10,20 +10,20 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
-from dray.cli.storage.core import shown_name
+from dray.cli.storage.core import volume_display_name
 from dray.cli.ui.core.usage import service_key
 from dray.cli.views.changes import change_lines
 from dray.cli.views.storage import prune_lines
-from dray.cli.views.text import bytes_text, counted, word
+from dray.cli.views.text import bytes_text, enum_name, pluralize
 from dray.model import Availability, ServiceKey
 
 if TYPE_CHECKING:
-    from dray.cli.storage.core import PlacedVolume, Prune
+    from dray.cli.storage.core import NodePrunePlan, PlacedVolume
     from dray.views import PlannedAction, Service, ServiceChange
 
 __all__ = [
     "Change",
-    "Question",
+    "Confirmation",
     "Remove",
     "RemoveImages",
     "RemoveVolumes",
@@ -46,7 +46,7 @@ __all__ = [
 ]
 
 ACTIONS_SHOWN_MAX = 8
-NAMED_MAX = 3
+TITLE_NAMES_MAX = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,7 +121,7 @@ class RemoveImages:
     """
 
     images: tuple[str, ...] = ()
-    prunes: tuple[Prune, ...] = ()
+    prunes: tuple[NodePrunePlan, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,7 +145,7 @@ Change: TypeAlias = (
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class Confirmation:
     """The confirmation prompt for a change.
 
     Attributes:
@@ -181,16 +181,16 @@ def action_lines(actions: Sequence[PlannedAction]) -> list[str]:
 
 def _names_or_count(names: Sequence[str], noun: str) -> str:
     """Return names for a title, or how many there are: a long title would lose its end."""
-    return ", ".join(names) if len(names) <= NAMED_MAX else counted(len(names), noun)
+    return ", ".join(names) if len(names) <= TITLE_NAMES_MAX else pluralize(len(names), noun)
 
 
 def scale_question(
     change: Scale, actions: Sequence[PlannedAction], services: Mapping[str, Service]
-) -> Question:
+) -> Confirmation:
     """Return the question before services are scaled; `services` are all that are known, by key."""
     keys = [service_key(change.project, name) for name in change.services]
     names = _names_or_count(keys, "service")
-    replicas = counted(change.replicas, "replica")
+    replicas = pluralize(change.replicas, "replica")
     present = {services[key].record.spec.mode.replicas for key in keys if key in services}
     before = f"from {present.pop()} " if len(present) == 1 else ""
     relevant = [
@@ -199,12 +199,12 @@ def scale_question(
         if service_key(action.slot.project, action.slot.service) in keys
     ]
     lines = action_lines(relevant) or ["No task starts or stops."]
-    return Question(
+    return Confirmation(
         change, f"Scale {names} {before}to {replicas}", tuple(lines), f"{names}: {replicas}"
     )
 
 
-def restart_question(change: Restart, services: Mapping[str, Service]) -> Question:
+def restart_question(change: Restart, services: Mapping[str, Service]) -> Confirmation:
     """Return the question before tasks are replaced; `services` are all that are known, by key."""
     names = [service_key(service.project, service.service) for service in change.services]
     lines = []
@@ -213,16 +213,16 @@ def restart_question(change: Restart, services: Mapping[str, Service]) -> Questi
             continue
         count, at_once = service.desired, service.record.spec.update.parallelism
         how = f"{at_once} at a time" if 0 < at_once < count else "all at once"
-        lines.append(f"{name}: {counted(count, 'task')}, replaced {how}")
+        lines.append(f"{name}: {pluralize(count, 'task')}, replaced {how}")
     if len(names) > ACTIONS_SHOWN_MAX:
         lines.append(f"and {len(names) - ACTIONS_SHOWN_MAX} more")
-    title = f"Restart {names[0] if len(names) == 1 else counted(len(names), 'service')}"
-    return Question(change, title, tuple(lines), f"{title}: its new tasks are starting")
+    title = f"Restart {names[0] if len(names) == 1 else pluralize(len(names), 'service')}"
+    return Confirmation(change, title, tuple(lines), f"{title}: its new tasks are starting")
 
 
 def revert_question(
     change: Revert, found: ServiceChange | None, *, is_proven: bool = True
-) -> Question:
+) -> Confirmation:
     """Return the question before a service is reverted; `found` is what would differ."""
     name = f"{change.service.project}/{change.service.service}"
     title = f"Revert {name} to revision {change.revision}"
@@ -235,30 +235,32 @@ def revert_question(
         lines = ["It has this content already."]
     elif not is_proven:
         lines.insert(0, f"Warning: revision {change.revision} failed or never served.")
-    return Question(change, title, tuple(lines), f"{name} has the content of {change.revision}")
+    return Confirmation(change, title, tuple(lines), f"{name} has the content of {change.revision}")
 
 
-def start_question(change: Start) -> Question:
+def start_question(change: Start) -> Confirmation:
     """Return the question before stopped services run again; `change` says with how many."""
     counts = [
-        f"{service}: {counted(number, 'replica')}"
+        f"{service}: {pluralize(number, 'replica')}"
         for service, number in zip(change.services, change.replicas, strict=True)
     ]
     names = _names_or_count(
         [service_key(change.project, name) for name in change.services], "service"
     )
-    return Question(change, f"Start {names}", tuple(counts[:ACTIONS_SHOWN_MAX]), f"{names} starts")
+    return Confirmation(
+        change, f"Start {names}", tuple(counts[:ACTIONS_SHOWN_MAX]), f"{names} starts"
+    )
 
 
-def run_question(change: RunJob) -> Question:
+def run_question(change: RunJob) -> Confirmation:
     """Return the question before a job runs."""
     name = f"{change.service.project}/{change.service.service}"
-    return Question(
+    return Confirmation(
         change, f"Run {name} now", ("Its schedule stays as it is.",), f"{name} is running"
     )
 
 
-def remove_question(change: Remove, services: Mapping[str, Service]) -> Question:
+def remove_question(change: Remove, services: Mapping[str, Service]) -> Confirmation:
     """Return the question before services go; `services` are all that are known, by key."""
     removed = [
         service
@@ -266,19 +268,18 @@ def remove_question(change: Remove, services: Mapping[str, Service]) -> Question
         if service.record.project == change.project
         and (not change.services or service.record.spec.name in change.services)
     ]
-    tasks = counted(sum(slot.count for service in removed for slot in service.slots), "task")
-    lines = [
-        f"{counted(len(removed), 'service')} with {tasks} {'go' if len(removed) != 1 else 'goes'}."
-    ]
+    tasks = pluralize(sum(slot.count for service in removed for slot in service.slots), "task")
+    verb = "goes" if len(removed) == 1 else "go"
+    lines = [f"{pluralize(len(removed), 'service')} with {tasks} {verb}."]
     lines.append("Volumes stay, with their data. The Compose file brings all of it back.")
     names = _names_or_count(
         [service_key(change.project, name) for name in change.services], "service"
     )
     what = names or f"project {change.project}"
-    return Question(change, f"Remove {what}", tuple(lines), f"{what} is being removed")
+    return Confirmation(change, f"Remove {what}", tuple(lines), f"{what} is being removed")
 
 
-def images_question(change: RemoveImages) -> Question:
+def images_question(change: RemoveImages) -> Confirmation:
     """Return the question before images are removed; `change` says which, node by node."""
     lines = [line.rstrip() for prune in change.prunes for line in prune_lines(prune)]
     if len(lines) > ACTIONS_SHOWN_MAX:
@@ -286,24 +287,26 @@ def images_question(change: RemoveImages) -> Question:
     size = sum(prune.bytes_min for prune in change.prunes)
     freed = f": at least {bytes_text(size)}" if size else ""
     names = {name for prune in change.prunes for name in prune.names}
-    count = counted(len(names), "image") if names else "build caches"
-    where = counted(len(change.prunes), "node")
+    count = pluralize(len(names), "image") if names else "build caches"
+    where = pluralize(len(change.prunes), "node")
     title = f"Remove {count} from {where}{freed}"
-    return Question(change, title, tuple(lines), f"Removed {count} from {where}")
+    return Confirmation(change, title, tuple(lines), f"Removed {count} from {where}")
 
 
-def volumes_question(change: RemoveVolumes) -> Question:
+def volumes_question(change: RemoveVolumes) -> Confirmation:
     """Return the question before volumes are removed."""
     lines = []
     for volume in change.volumes[:ACTIONS_SHOWN_MAX]:
         size = volume.volume.size_bytes
         size_text = f", {bytes_text(size)}" if size is not None else ""
-        lines.append(f"{shown_name(volume.volume)} on {volume.node}{size_text}")
+        lines.append(f"{volume_display_name(volume.volume)} on {volume.node}{size_text}")
     if len(change.volumes) > ACTIONS_SHOWN_MAX:
         lines.append(f"and {len(change.volumes) - ACTIONS_SHOWN_MAX} more")
     lines.append("All their data is lost.")
-    names = _names_or_count([shown_name(volume.volume) for volume in change.volumes], "volume")
-    return Question(change, f"Remove {names}", tuple(lines), f"Removed {names}")
+    names = _names_or_count(
+        [volume_display_name(volume.volume) for volume in change.volumes], "volume"
+    )
+    return Confirmation(change, f"Remove {names}", tuple(lines), f"Removed {names}")
 
 
 _AVAILABILITY_TEXTS = {
@@ -315,7 +318,7 @@ _AVAILABILITY_TEXTS = {
 
 def node_question(
     change: SetAvailability, actions: Sequence[PlannedAction], stays: Sequence[str] = ()
-) -> Question:
+) -> Confirmation:
     """Return the question before nodes are drained, paused or activated.
 
     Args:
@@ -330,5 +333,5 @@ def node_question(
         lines.append(f"and {len(change.nodes) - ACTIONS_SHOWN_MAX} more")
     placed = [action for action in actions if action.from_node or action.to_node]
     lines += [*action_lines(placed), *stays]  # others have waited for a node before
-    done = f"{names}: {word(change.wanted)}"
-    return Question(change, f"{verb} {names}", tuple(lines), done)
+    done = f"{names}: {enum_name(change.wanted)}"
+    return Confirmation(change, f"{verb} {names}", tuple(lines), done)

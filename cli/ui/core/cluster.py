@@ -14,14 +14,14 @@ from dray.cli.ui.core.usage import node_key, service_key, task_key
 if TYPE_CHECKING:
     from dray.views import Node, ObjectChange, Project, Service, Task, WatchResponse
 
-__all__ = ["Cluster", "Objects"]
+__all__ = ["ClusterObjects", "ClusterState"]
 
-KEPT_S: Final = 60.0  # how long stale states are shown without a leader
-SILENT_S: Final = 0.5  # a connection that is back sooner is not mentioned
+STALE_STATE_TTL_S: Final = 60.0  # how long stale states are shown without a leader
+OUTAGE_GRACE_S: Final = 0.5  # a connection that is back sooner is not mentioned
 _V = TypeVar("_V")
 
 
-class Objects:
+class ClusterObjects:
     """Projects, services, tasks and nodes by their keys."""
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ def _put(known: dict[str, _V], key: str, value: _V, is_deleted: bool) -> None:
         known[key] = value
 
 
-class Cluster:
+class ClusterState:
     """The cluster state that the TUI displays.
 
     Attributes:
@@ -71,10 +71,12 @@ class Cluster:
 
     def __init__(self) -> None:
         """Start without any state."""
-        self.shown = Objects()
+        self.shown = ClusterObjects()
         self.version = 0
         self.is_known = False
-        self._pending: Objects | None = None  # the incoming snapshot, until it replaces `shown`
+        self._pending: ClusterObjects | None = (
+            None  # the incoming snapshot, until it replaces `shown`
+        )
         self._is_pending_complete = False
         self._is_observed = False
         self._last_current_s = 0.0  # when the shown state was last known to be current
@@ -86,7 +88,7 @@ class Cluster:
         if reply.header.cluster_id is not None:
             self._lost = ""
         if reply.is_reset or (self._pending is None and not self.is_known):
-            self._pending, self._is_pending_complete = Objects(), False
+            self._pending, self._is_pending_complete = ClusterObjects(), False
         elif self._pending is None and self._is_observed and not is_observed:
             self._pending, self._is_pending_complete = self.shown.copy(), True
         target = self.shown if self._pending is None else self._pending
@@ -102,20 +104,22 @@ class Cluster:
             self._is_observed, self._last_current_s = True, now_s
 
     def _may_replace(self, is_observed: bool, now_s: float) -> bool:
-        return is_observed or not self._is_observed or now_s - self._last_current_s > KEPT_S
+        return (
+            is_observed or not self._is_observed or now_s - self._last_current_s > STALE_STATE_TTL_S
+        )
 
     def lose(self, why: str, now_s: float) -> None:
         """Record that the connection broke; the next response clears that."""
         self._disconnected_at_s = self._disconnected_at_s if self._lost else now_s
         self._lost = why
 
-    def trouble(self, now_s: float) -> str:
+    def staleness_warning(self, now_s: float) -> str:
         """Return why what is shown may be out of date; empty: it is not."""
         if not self.is_known:
             return self._lost
         old_s = max(0.0, now_s - self._last_current_s)
         since = f"this is the state of {old_s:.0f} s ago" if self._last_current_s else ""
-        if self._lost and now_s - self._disconnected_at_s > SILENT_S:
+        if self._lost and now_s - self._disconnected_at_s > OUTAGE_GRACE_S:
             return f"No connection; {since or 'no states are known'}. Trying again: {self._lost}"
         if self._pending is not None and self._is_pending_complete:
             return f"No scheduler leads at the moment; {since}"

@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.ui.core.acts import change, look
+from dray.cli.ui.core.acts import change, navigation
 from dray.cli.ui.core.effects import Effect
-from dray.cli.ui.core.pages import Text, TextPage
-from dray.cli.ui.core.places import TABS, TEXTS, Kind, Place
+from dray.cli.ui.core.locations import TABS, TEXT_PAGES, PageKind, PageLocation
+from dray.cli.ui.core.pages import TextLine, TextPage
 from dray.cli.ui.core.spans import Tone
 from dray.model import Availability
 
@@ -18,39 +18,44 @@ if TYPE_CHECKING:
 
 __all__ = [
     "COMMANDS",
-    "GROUPS",
+    "COMMAND_GROUPS",
     "Command",
-    "found_by_name",
+    "find_commands",
     "help_texts",
+    "is_available_on",
     "key_name",
-    "works_on",
 ]
 
 _DRAIN, _PAUSE, _ACTIVE = Availability.DRAIN, Availability.PAUSE, Availability.ACTIVE
-_LIST_PAGES: Final = frozenset(Kind) - TEXTS - {Kind.GRAPHS}
-_TASK_PAGES: Final = frozenset({Kind.TASKS, Kind.USE})
-_SERVICE_PAGES: Final = _TASK_PAGES | {Kind.SERVICES, Kind.JOBS}
-_SERVICE_CONTEXT_PAGES: Final = _SERVICE_PAGES | {Kind.EXPLAIN, Kind.LOGS, Kind.HISTORY, Kind.DIFF}
-_OBJECT_PAGES: Final = _SERVICE_PAGES | {Kind.PROJECTS, Kind.NODES, Kind.EVENTS}
-_EXPLAIN_FROM: Final = _SERVICE_CONTEXT_PAGES - {Kind.EXPLAIN}
-_HISTORY_FROM: Final = _SERVICE_CONTEXT_PAGES - {Kind.HISTORY, Kind.DIFF}
-_SCALE_FROM: Final = _SERVICE_PAGES - {Kind.JOBS}
-_LOGS_FROM: Final = _SERVICE_CONTEXT_PAGES - {Kind.LOGS} | {Kind.PROJECTS}
-_NODE_PAGES: Final = frozenset({Kind.NODES})
-_LOG_PAGES: Final = frozenset({Kind.LOGS})
-_STORAGE_PAGES: Final = frozenset({Kind.IMAGES, Kind.VOLUMES})
-_VOLUME_PAGES: Final = frozenset({Kind.VOLUMES})
-_MARKABLE_PAGES: Final = _OBJECT_PAGES - {Kind.EVENTS} | _STORAGE_PAGES
-_REMOVE_FROM: Final = frozenset({Kind.PROJECTS, Kind.SERVICES}) | _STORAGE_PAGES
-_OPEN_FROM: Final = _OBJECT_PAGES | {
-    Kind.HISTORY,
-    Kind.VALUES,
-    Kind.IMAGES,
-    Kind.VOLUMES,
-    Kind.ROUTES,
+_LIST_PAGES: Final = frozenset(PageKind) - TEXT_PAGES - {PageKind.GRAPHS}
+_TASK_PAGES: Final = frozenset({PageKind.TASKS, PageKind.USE})
+_SERVICE_PAGES: Final = _TASK_PAGES | {PageKind.SERVICES, PageKind.JOBS}
+_SERVICE_CONTEXT_PAGES: Final = _SERVICE_PAGES | {
+    PageKind.EXPLAIN,
+    PageKind.LOGS,
+    PageKind.HISTORY,
+    PageKind.DIFF,
 }
-FAR: Final = 1_000_000_000  # rows
-OTHER_NAMES: Final = {
+_OBJECT_PAGES: Final = _SERVICE_PAGES | {PageKind.PROJECTS, PageKind.NODES, PageKind.EVENTS}
+_EXPLAIN_FROM: Final = _SERVICE_CONTEXT_PAGES - {PageKind.EXPLAIN}
+_HISTORY_FROM: Final = _SERVICE_CONTEXT_PAGES - {PageKind.HISTORY, PageKind.DIFF}
+_SCALE_FROM: Final = _SERVICE_PAGES - {PageKind.JOBS}
+_LOGS_FROM: Final = _SERVICE_CONTEXT_PAGES - {PageKind.LOGS} | {PageKind.PROJECTS}
+_NODE_PAGES: Final = frozenset({PageKind.NODES})
+_LOG_PAGES: Final = frozenset({PageKind.LOGS})
+_STORAGE_PAGES: Final = frozenset({PageKind.IMAGES, PageKind.VOLUMES})
+_VOLUME_PAGES: Final = frozenset({PageKind.VOLUMES})
+_MARKABLE_PAGES: Final = _OBJECT_PAGES - {PageKind.EVENTS} | _STORAGE_PAGES
+_REMOVE_FROM: Final = frozenset({PageKind.PROJECTS, PageKind.SERVICES}) | _STORAGE_PAGES
+_OPEN_FROM: Final = _OBJECT_PAGES | {
+    PageKind.HISTORY,
+    PageKind.VALUES,
+    PageKind.IMAGES,
+    PageKind.VOLUMES,
+    PageKind.ROUTES,
+}
+SCROLL_TO_END_ROWS: Final = 1_000_000_000  # rows
+PAGE_ALIASES: Final = {
     **dict.fromkeys(("po", "pods", "containers"), "tasks"),
     **dict.fromkeys(("svc", "deploy"), "services"),
     **dict.fromkeys(("ns", "stacks"), "projects"),
@@ -97,56 +102,61 @@ class Command:
     keys: str
     text: str
     act: Callable[[Session, str], Effect | None]
-    kinds: frozenset[Kind] = frozenset(Kind)
+    kinds: frozenset[PageKind] = frozenset(PageKind)
     hint: str = ""
     asks: str = ""
     begins: Callable[[Session], str] = _no_default
     is_live: bool = False
 
 
-def works_on(command: Command, kind: Kind) -> bool:
+def is_available_on(command: Command, kind: PageKind) -> bool:
     """Return whether a page has a command."""
     return kind in command.kinds
 
 
-def found_by_name(name: str) -> list[Command]:
+def find_commands(name: str) -> list[Command]:
     """Return the commands whose names start with a prefix; an exact match comes first."""
-    name = OTHER_NAMES.get(name, name)
+    name = PAGE_ALIASES.get(name, name)
     matches = [command for command in COMMANDS if command.name.startswith(name)]
     return sorted(matches, key=lambda command: command.name != name)
 
 
 def _show_help(session: Session, _: str) -> None:
-    if session.page.place.kind is Kind.HELP:
+    if session.page.place.kind is PageKind.HELP:
         return
-    session.go(Place(Kind.HELP))
+    session.go(PageLocation(PageKind.HELP))
     page = session.page
     assert isinstance(page, TextPage)
     page.add(help_texts())
 
 
-GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
+COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
     "Look": (
         Command(
-            "open", "enter right", "open what is selected", look.open_selected, _OPEN_FROM, "open"
+            "open",
+            "enter right",
+            "open what is selected",
+            navigation.open_selected,
+            _OPEN_FROM,
+            "open",
         ),
-        Command("back", "escape left", "clear marks and filter, then go back", look.back),
+        Command("back", "escape left", "clear marks and filter, then go back", navigation.back),
         Command(
             "filter",
             "/",
             "show what contains these words; !word: what does not",
-            look.narrow,
-            _LIST_PAGES | TEXTS,
+            navigation.set_filter,
+            _LIST_PAGES | TEXT_PAGES,
             hint="filter",
             asks="filter",
-            begins=look.wanted,
+            begins=navigation.current_filter,
             is_live=True,
         ),
         Command(
             "logs",
             "l",
             "read the logs of the selected items",
-            look.to(Kind.LOGS),
+            navigation.open_page_handler(PageKind.LOGS),
             _LOGS_FROM,
             "logs",
         ),
@@ -154,7 +164,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "shell",
             "s",
             "open a shell in the container",
-            look.shell,
+            navigation.shell,
             _SERVICE_CONTEXT_PAGES,
             "shell",
         ),
@@ -162,7 +172,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "explain",
             "e",
             "explain why a service does not run as it should",
-            look.to(Kind.EXPLAIN),
+            navigation.open_page_handler(PageKind.EXPLAIN),
             _EXPLAIN_FROM,
             "explain",
         ),
@@ -170,14 +180,14 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "graphs",
             "u",
             "show graphs of the last hour",
-            look.to(Kind.GRAPHS),
-            _SERVICE_CONTEXT_PAGES | {Kind.PROJECTS, Kind.NODES},
+            navigation.open_page_handler(PageKind.GRAPHS),
+            _SERVICE_CONTEXT_PAGES | {PageKind.PROJECTS, PageKind.NODES},
         ),
         Command(
             "history",
             "h",
             "list the revisions of a service",
-            look.to(Kind.HISTORY),
+            navigation.open_page_handler(PageKind.HISTORY),
             _HISTORY_FROM,
             "history",
         ),
@@ -185,27 +195,44 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "its-events",
             "v",
             "list the events of what is selected",
-            look.to(Kind.EVENTS),
+            navigation.open_page_handler(PageKind.EVENTS),
             _MARKABLE_PAGES,
         ),
         Command(
             "secrets",
             "",
             "list the names of secrets and configs",
-            look.contents,
+            navigation.show_secrets,
         ),
-        Command("copy", "c d", "list all values, and copy one; of a text: all of it", look.copy),
+        Command(
+            "copy", "c d", "list all values, and copy one; of a text: all of it", navigation.copy
+        ),
         Command("help", "?", "show this page", _show_help),
-        Command("command", ":", "type a command's name; Tab completes it", look.typed, asks=":"),
-        Command("quit", "q ctrl+c", "quit", look.leave),
+        Command(
+            "command",
+            ":",
+            "type a command's name; Tab completes it",
+            navigation.run_typed_command,
+            asks=":",
+        ),
+        Command("quit", "q ctrl+c", "quit", navigation.quit_ui),
     ),
     "Pages": (
         *(
-            Command(kind.value, str(number % 10), f"show the {text}", look.root(kind))
+            Command(
+                kind.value, str(number % 10), f"show the {text}", navigation.open_tab_handler(kind)
+            )
             for number, (kind, text) in enumerate(TABS.items(), start=1)
         ),
-        Command("next-page", "tab ]", "show the page to the right", look.beside(1)),
-        Command("previous-page", "shift+tab [", "show the page to the left", look.beside(-1)),
+        Command(
+            "next-page", "tab ]", "show the page to the right", navigation.switch_tab_handler(1)
+        ),
+        Command(
+            "previous-page",
+            "shift+tab [",
+            "show the page to the left",
+            navigation.switch_tab_handler(-1),
+        ),
     ),
     "Changes, after a confirmation": (
         Command(
@@ -216,14 +243,14 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             _SCALE_FROM,
             "scale",
             asks="replicas",
-            begins=change.replicas,
+            begins=change.current_replicas,
         ),
         Command(
             "restart",
             "R",
             "replace the tasks of services by new ones",
             change.restart,
-            _SERVICE_PAGES | {Kind.PROJECTS},
+            _SERVICE_PAGES | {PageKind.PROJECTS},
             "restart",
         ),
         Command(
@@ -231,12 +258,14 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "V",
             "return to the selected revision",
             change.revert,
-            frozenset({Kind.HISTORY, Kind.DIFF}),
+            frozenset({PageKind.HISTORY, PageKind.DIFF}),
             "revert to the selected revision",
         ),
         Command("stop", "T", "stop the containers, and keep the service", change.stop, _SCALE_FROM),
         Command("start", "U", "start again what was stopped", change.start, _SCALE_FROM),
-        Command("run-now", "T", "run a job now", change.run_now, frozenset({Kind.JOBS}), "run now"),
+        Command(
+            "run-now", "T", "run a job now", change.run_now, frozenset({PageKind.JOBS}), "run now"
+        ),
         Command(
             "remove",
             "X delete ctrl+d",
@@ -250,14 +279,14 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "P",
             "remove all unused images",
             change.prune,
-            frozenset({Kind.IMAGES}),
+            frozenset({PageKind.IMAGES}),
             "remove unused",
         ),
         Command(
             "drain",
             "D",
             "drain nodes: move all their tasks away",
-            change.availability(_DRAIN),
+            change.availability_handler(_DRAIN),
             _NODE_PAGES,
             "drain",
         ),
@@ -265,7 +294,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "pause",
             "P",
             "pause nodes: give them no new tasks",
-            change.availability(_PAUSE),
+            change.availability_handler(_PAUSE),
             _NODE_PAGES,
             "pause",
         ),
@@ -273,7 +302,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "activate",
             "A",
             "activate nodes: give them tasks again",
-            change.availability(_ACTIVE),
+            change.availability_handler(_ACTIVE),
             _NODE_PAGES,
             "activate",
         ),
@@ -296,7 +325,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             _VOLUME_PAGES,
             "backup",
             "file",
-            change.volume_file,
+            change.default_backup_name,
         ),
         Command(
             "restore",
@@ -305,7 +334,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             change.restore_volume,
             _VOLUME_PAGES,
             asks="file",
-            begins=change.volume_file,
+            begins=change.default_backup_name,
         ),
         Command(
             "copy-files",
@@ -315,7 +344,7 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             _VOLUME_PAGES,
             "copy files",
             "from, to",
-            change.volume_copy,
+            change.default_copy_arguments,
         ),
         Command(
             "label",
@@ -325,50 +354,77 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             _NODE_PAGES,
             asks="label",
         ),
-        Command("dray", "!", "run any command: ps, exec shop/web env", change.dray, asks="dray"),
+        Command(
+            "dray",
+            "!",
+            "run any command: ps, exec shop/web env",
+            change.run_dray_command,
+            asks="dray",
+        ),
     ),
     "Lists": (
         Command(
             "mark",
             "space",
             "mark it; commands apply to all that is marked",
-            look.mark,
+            navigation.mark,
             _MARKABLE_PAGES,
         ),
         Command(
             "mark-all",
             "a ctrl+a",
             "mark all that is listed, or none",
-            look.mark_all,
+            navigation.mark_all,
             _MARKABLE_PAGES,
         ),
         Command(
             "sort",
             "",
             "sort by a column; again: in reverse",
-            look.sort,
+            navigation.sort,
             _LIST_PAGES,
             asks="column",
         ),
         Command(
-            "sort-left", "<", "sort by the column to the left", look.sort_beside(-1), _LIST_PAGES
+            "sort-left",
+            "<",
+            "sort by the column to the left",
+            navigation.sort_step_handler(-1),
+            _LIST_PAGES,
         ),
         Command(
-            "sort-right", ">", "sort by the column to the right", look.sort_beside(1), _LIST_PAGES
+            "sort-right",
+            ">",
+            "sort by the column to the right",
+            navigation.sort_step_handler(1),
+            _LIST_PAGES,
         ),
-        Command("reverse", "o", "reverse the order", look.sort_beside(0), _LIST_PAGES),
+        Command("reverse", "o", "reverse the order", navigation.sort_step_handler(0), _LIST_PAGES),
     ),
     "Logs and other texts": (
-        Command("find", "f", "search for a text", look.find, TEXTS, "find", "find", look.searched),
-        Command("next", "n", "go to the next match", look.find_next(1), TEXTS),
-        Command("previous", "N", "go to the previous match", look.find_next(-1), TEXTS),
-        Command("wrap", "w", "wrap long lines, or cut them", look.fold, TEXTS, "wrap"),
-        Command("times", "t", "show the time of each line", look.times, _LOG_PAGES, "times"),
+        Command(
+            "find",
+            "f",
+            "search for a text",
+            navigation.find,
+            TEXT_PAGES,
+            "find",
+            "find",
+            navigation.last_search,
+        ),
+        Command("next", "n", "go to the next match", navigation.find_next(1), TEXT_PAGES),
+        Command("previous", "N", "go to the previous match", navigation.find_next(-1), TEXT_PAGES),
+        Command(
+            "wrap", "w", "wrap long lines, or cut them", navigation.toggle_wrap, TEXT_PAGES, "wrap"
+        ),
+        Command(
+            "times", "t", "show the time of each line", navigation.toggle_times, _LOG_PAGES, "times"
+        ),
         Command(
             "since",
             "i",
             "start at another time: 10m, 2026-01-31T15:04",
-            look.since,
+            navigation.set_since,
             _LOG_PAGES,
             "since",
             "since",
@@ -377,25 +433,32 @@ GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "save",
             "ctrl+s",
             "write the lines to a file",
-            look.save,
-            TEXTS,
+            navigation.save,
+            TEXT_PAGES,
             "save",
             "file",
-            look.file_name,
+            navigation.default_file_name,
         ),
     ),
     "Move": (
-        Command("up", "up k", "one line up", look.move(lambda _: -1)),
-        Command("down", "down j", "one line down", look.move(lambda _: 1)),
-        Command("page-up", "pageup ctrl+b", "a page up", look.move(lambda page: -page)),
-        Command("page-down", "pagedown ctrl+f", "a page down", look.move(lambda page: page)),
-        Command("first", "home g", "to the beginning", look.move(lambda _: -FAR)),
-        Command("last", "end G", "to the end, where logs go on", look.move(lambda _: FAR)),
+        Command("up", "up k", "one line up", navigation.move(lambda _: -1)),
+        Command("down", "down j", "one line down", navigation.move(lambda _: 1)),
+        Command("page-up", "pageup ctrl+b", "a page up", navigation.move(lambda page: -page)),
+        Command("page-down", "pagedown ctrl+f", "a page down", navigation.move(lambda page: page)),
+        Command(
+            "first", "home g", "to the beginning", navigation.move(lambda _: -SCROLL_TO_END_ROWS)
+        ),
+        Command(
+            "last",
+            "end G",
+            "to the end, where logs go on",
+            navigation.move(lambda _: SCROLL_TO_END_ROWS),
+        ),
     ),
 }
 """All commands, as the help shows them."""
 
-COMMANDS: Final = tuple(command for group in GROUPS.values() for command in group)
+COMMANDS: Final = tuple(command for group in COMMAND_GROUPS.values() for command in group)
 
 
 def key_name(key: str) -> str:
@@ -403,21 +466,21 @@ def key_name(key: str) -> str:
     return key if len(key) == 1 else _KEY_NAMES.get(key, key.title())
 
 
-def help_texts() -> list[Text]:
+def help_texts() -> list[TextLine]:
     """Return the lines of the help."""
-    texts: list[Text] = []
-    for title, commands in GROUPS.items():
+    texts: list[TextLine] = []
+    for title, commands in COMMAND_GROUPS.items():
         texts += (
-            [Text(""), Text(title, tone=Tone.HEADING)]
+            [TextLine(""), TextLine(title, tone=Tone.HEADING)]
             if texts
-            else [Text(title, tone=Tone.HEADING)]
+            else [TextLine(title, tone=Tone.HEADING)]
         )
         for command in commands:
             keys = " ".join(key_name(key) for key in command.keys.split()[:2])
-            texts.append(Text(f"  {keys:<14} {command.name:<12} {command.text}"))
+            texts.append(TextLine(f"  {keys:<14} {command.name:<12} {command.text}"))
     texts += [
-        Text(""),
-        Text("Click to select, twice to open, on a heading to sort;"),
-        Text("with Shift, the mouse selects text as usual in the terminal."),
+        TextLine(""),
+        TextLine("Click to select, twice to open, on a heading to sort;"),
+        TextLine("with Shift, the mouse selects text as usual in the terminal."),
     ]
     return texts

@@ -12,53 +12,53 @@ from dray.cli.ui.core.lists import (
     slots_state,
     task_tone,
 )
-from dray.cli.ui.core.places import Kind
-from dray.cli.ui.core.spans import Line, Span, Tone, wrapped
-from dray.cli.ui.core.usage import graph
+from dray.cli.ui.core.locations import PageKind
+from dray.cli.ui.core.spans import Line, Span, Tone, wrap_words
+from dray.cli.ui.core.usage import sparkline
 from dray.cli.views.jobs import job_lines, plain_job
 from dray.cli.views.text import (
-    age,
     bytes_text,
-    counted,
-    instant,
+    enum_name,
+    format_age,
+    format_timestamp,
+    pluralize,
     ports_text,
     reserved_texts,
     task_state,
-    word,
 )
 from dray.views import Job, Node, Project, Service, SlotState, Task
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from dray.cli.ui.core.cluster import Objects
-    from dray.cli.ui.core.usage import UseSamples
+    from dray.cli.ui.core.cluster import ClusterObjects
+    from dray.cli.ui.core.usage import UsageSamples
     from dray.model import Event
 
-__all__ = ["details", "title_of", "values_of"]
+__all__ = ["copyable_values", "detail_lines", "title_of"]
 
-GRAPH_MAX = 60  # columns: five minutes
+GRAPH_WIDTH_MAX = 60  # columns: five minutes
 _LABEL_WIDTH = 8
 _VALUE_WIDTH = 10
 
 
-def title_of(entry: Entry, kind: Kind) -> str:
+def title_of(entry: Entry, kind: PageKind) -> str:
     """Return the heading of an entry's details."""
     match kind:
-        case Kind.TASKS | Kind.USE:
+        case PageKind.TASKS | PageKind.USE:
             slot = entry.value.slot
             return f"{slot.project}/{slot.service}.{slot.slot}"
-        case Kind.EVENTS:
+        case PageKind.EVENTS:
             return str(entry.value.subject)
         case _:
             return entry.key if "/" in entry.key else entry.name
 
 
-def details(
+def detail_lines(
     entry: Entry,
-    kind: Kind,
-    objects: Objects,
-    history: UseSamples,
+    kind: PageKind,
+    objects: ClusterObjects,
+    history: UsageSamples,
     titles: Sequence[str],
     *,
     width: int,
@@ -77,23 +77,23 @@ def details(
     """
     value: Any = entry.value
     match kind:
-        case Kind.TASKS | Kind.USE:
+        case PageKind.TASKS | PageKind.USE:
             texts = _describe_task(value, now_s)
-        case Kind.SERVICES:
+        case PageKind.SERVICES:
             texts = _describe_service(value, now_s)
-        case Kind.JOBS:
+        case PageKind.JOBS:
             texts = [(line, Tone.PLAIN) for line in job_lines(value)]
-        case Kind.PROJECTS:
+        case PageKind.PROJECTS:
             texts = _describe_project(value, objects)
-        case Kind.NODES:
+        case PageKind.NODES:
             texts = _describe_node(value, now_s)
-        case Kind.EVENTS:
+        case PageKind.EVENTS:
             texts = _describe_event(value)
-        case Kind.IMAGES:
+        case PageKind.IMAGES:
             texts = _describe_image(value, now_s)
-        case Kind.VOLUMES:
+        case PageKind.VOLUMES:
             texts = _describe_volume(value, now_s)
-        case Kind.ROUTES:
+        case PageKind.ROUTES:
             named = list(zip(titles, value, strict=True))[1:]
             texts = [
                 (f"{title.lower()} {text}" if text else "", Tone.PLAIN) for title, text in named
@@ -103,25 +103,28 @@ def details(
             texts = [(f"before: {before or '(not set)'}", Tone.PLAIN)]
             texts += [(f"after: {after or '(not set)'}", Tone.PLAIN), (f"tasks {tasks}", Tone.DIM)]
     lines = [
-        Line((Span(part, tone),)) for text, tone in texts if text for part in wrapped(text, width)
+        Line((Span(part, tone),))
+        for text, tone in texts
+        if text
+        for part in wrap_words(text, width)
     ]
     if entry.use is not None:
         lines[1:1] = _usage_graphs(entry, history, width)
     return lines
 
 
-def _usage_graphs(entry: Entry, history: UseSamples, width: int) -> list[Line]:
+def _usage_graphs(entry: Entry, history: UsageSamples, width: int) -> list[Line]:
     """Return the entry's recent usage graphs: CPU, and below it memory."""
     assert entry.use is not None
     info = getattr(entry.value, "info", None)  # for a node, a full bar is its capacity
     capacities = (info.capacity.cpu_millis, info.capacity.memory_bytes) if info else (0, 0)
     now = (f"{entry.use[0] / 10:.1f} %", bytes_text(entry.use[1]))
-    columns = min(GRAPH_MAX, width - _LABEL_WIDTH - _VALUE_WIDTH)
+    columns = min(GRAPH_WIDTH_MAX, width - _LABEL_WIDTH - _VALUE_WIDTH)
     lines = []
     for label, text, values, capacity in zip(
         ("CPU", "memory"), now, history.of(entry.key), capacities, strict=True
     ):
-        bars = graph(values, columns, capacity)
+        bars = sparkline(values, columns, capacity)
         lines.append(
             Line(
                 (
@@ -141,7 +144,7 @@ def _describe_task(task: Task, now_s: float) -> _TonedLines:
     observed = task.observed
     head = task_state(task)
     if observed is not None and not task.is_crash_looping:
-        since = age(observed.since_unix_s, now_s)
+        since = format_age(observed.since_unix_s, now_s)
         head += f" for {since}" if since else ""
     if task.node_name:
         head += f" on {task.node_name}"
@@ -168,7 +171,7 @@ def _describe_service(service: Service, now_s: float) -> _TonedLines:
     record, rollout = service.record, service.rollout
     state, tone = service_state(service)
     by = f" by {record.by}" if record.by else ""
-    since = age(record.created_unix_s, now_s)
+    since = format_age(record.created_unix_s, now_s)
     changed = f", changed {since} ago{by}" if since else ""
     texts = [(f"{state}; revision {record.revision}{changed}", tone)]
     if rollout is not None and rollout.message and rollout.state.name != "COMPLETED":
@@ -179,9 +182,9 @@ def _describe_service(service: Service, now_s: float) -> _TonedLines:
     return texts
 
 
-def _describe_project(project: Project, objects: Objects) -> _TonedLines:
+def _describe_project(project: Project, objects: ClusterObjects) -> _TonedLines:
     state, tone = slots_state(project.slots)
-    texts = [(f"{state}; {counted(project.services, 'service')}", tone)]
+    texts = [(f"{state}; {pluralize(project.services, 'service')}", tone)]
     for service in objects.services.values():
         if service.record.project == project.name:
             text, tone = service_state(service)
@@ -195,12 +198,12 @@ def _describe_project(project: Project, objects: Objects) -> _TonedLines:
 
 def _describe_node(node: Node, now_s: float) -> _TonedLines:
     record, info = node.record, node.info
-    since = age(node.condition_since_unix_s, now_s)
-    head = word(node.condition) + (f" for {since}" if since else "")
+    since = format_age(node.condition_since_unix_s, now_s)
+    head = enum_name(node.condition) + (f" for {since}" if since else "")
     if record.availability.name != "ACTIVE":
-        head += f", {word(record.availability)}"
+        head += f", {enum_name(record.availability)}"
     texts = [(head, node_tone(node)), (node.condition_reason, Tone.PLAIN)]
-    texts += [(f"{word(fault.kind)}: {fault.message}", Tone.PASSING) for fault in node.faults]
+    texts += [(f"{enum_name(fault.kind)}: {fault.message}", Tone.PASSING) for fault in node.faults]
     cpu, memory = reserved_texts(node.reserved, info.capacity if info else None)
     texts.append((f"reserved: CPU {cpu}, memory {memory}", Tone.DIM))
     if info is not None:
@@ -217,16 +220,19 @@ def _describe_event(event: Event) -> _TonedLines:
     fields = ", ".join(f"{key} {value}" for key, value in event.fields)
     return [
         (event.message, Tone.PLAIN),
-        (f"{instant(event.unix_s)}{by}", Tone.DIM),
+        (f"{format_timestamp(event.unix_s)}{by}", Tone.DIM),
         (fields, Tone.DIM),
     ]
 
 
 def _describe_image(placed: PlacedImage, now_s: float) -> _TonedLines:
     image = placed.image
-    users = [*placed.services, *[counted(placed.containers, "container")] * bool(placed.containers)]
+    users = [
+        *placed.services,
+        *[pluralize(placed.containers, "container")] * bool(placed.containers),
+    ]
     use = f"used by {', '.join(users)}" if users else "no service or container uses it"
-    built = age(image.created_unix_s, now_s)
+    built = format_age(image.created_unix_s, now_s)
     return [
         (use, Tone.PLAIN),
         (f"on {', '.join(placed.nodes)}", Tone.PLAIN),
@@ -238,7 +244,7 @@ def _describe_image(placed: PlacedImage, now_s: float) -> _TonedLines:
 def _describe_volume(placed: PlacedVolume, now_s: float) -> _TonedLines:
     volume = placed.volume
     users = ", ".join(volume.users)
-    made = age(volume.created_unix_s, now_s)
+    made = format_age(volume.created_unix_s, now_s)
     return [
         (f"used by {users}" if users else "no container uses it", Tone.PLAIN),
         (f"on {placed.node}" + (f", made {made} ago" if made else ""), Tone.PLAIN),
@@ -246,7 +252,7 @@ def _describe_volume(placed: PlacedVolume, now_s: float) -> _TonedLines:
     ]
 
 
-def values_of(entry: Entry) -> list[tuple[str, str]]:
+def copyable_values(entry: Entry) -> list[tuple[str, str]]:
     """Return an object's fields as name and value pairs, for the copy page."""
     from dray.cli.views.lists import NodesView, ProjectsView
     from dray.cli.views.storage import ImagesView, VolumesView
@@ -275,7 +281,7 @@ def values_of(entry: Entry) -> list[tuple[str, str]]:
             plain = _first_row(VolumesView([volume], 0.0).plain())
         case event:
             plain = {"subject": event.subject, "message": event.message}
-            plain["time"] = instant(event.unix_s)
+            plain["time"] = format_timestamp(event.unix_s)
     return [(name, text) for name, text in _flatten("", plain) if text]
 
 
@@ -288,7 +294,7 @@ def _plain_service(service: Service) -> dict[Any, Any]:
         "revision": record.revision,
         "address": record.vip,
         "ports": ports_text(record.spec.ports),
-        "changed": instant(record.created_unix_s),
+        "changed": format_timestamp(record.created_unix_s),
         "by": record.by,
         "problems": "; ".join(service.problems),
     }

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.changes import Change, Question
+    from dray.cli.ui.core.changes import Change, Confirmation
     from dray.views import TaskTarget
 
-__all__ = ["Carry", "Copy", "Effect", "Plan", "Quit", "Run", "Save", "Shell"]
+__all__ = ["ApplyChange", "Copy", "Effect", "PreviewChange", "Quit", "RunCommand", "Save", "Shell"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +26,7 @@ class Shell:
 
 
 @dataclass(frozen=True, slots=True)
-class Run:
+class RunCommand:
     """Run a command of dray, with the terminal to itself."""
 
     arguments: tuple[str, ...]
@@ -49,17 +49,17 @@ class Save:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class PreviewChange:
     """Ask the cluster what a change would do, then ask the user to confirm it."""
 
     change: Change
 
 
 @dataclass(frozen=True, slots=True)
-class Carry:
+class ApplyChange:
     """Apply a change that the user has confirmed."""
 
-    question: Question
+    question: Confirmation
 
 
-Effect: TypeAlias = Quit | Shell | Run | Copy | Save | Plan | Carry
+Effect: TypeAlias = Quit | Shell | RunCommand | Copy | Save | PreviewChange | ApplyChange

@@ -6,39 +6,55 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
-from dray.cli.ui.core.commands import COMMANDS, Command, found_by_name, key_name, works_on
-from dray.cli.ui.core.details import details, title_of
+from dray.cli.ui.core.commands import COMMANDS, Command, find_commands, is_available_on, key_name
+from dray.cli.ui.core.details import detail_lines, title_of
 from dray.cli.ui.core.graphs import GraphPage, graph_lines
 from dray.cli.ui.core.lists import Entry, node_tone
-from dray.cli.ui.core.pages import ListPage, Text, TextPage
-from dray.cli.ui.core.places import TABS, Kind, Place
+from dray.cli.ui.core.locations import TABS, PageKind, PageLocation
+from dray.cli.ui.core.pages import ListPage, TextLine, TextPage
 from dray.cli.ui.core.session import Prompt, Session
-from dray.cli.ui.core.spans import Line, Span, Tone, cells, cut, fit, said, wrapped
-from dray.cli.views.text import bytes_text, counted, cpus
+from dray.cli.ui.core.spans import (
+    Line,
+    Span,
+    Tone,
+    display_width,
+    fit,
+    single_span_line,
+    truncate,
+    wrap_words,
+)
+from dray.cli.views.text import bytes_text, cpus, pluralize
 
-__all__ = ["frame"]
+__all__ = ["render_frame"]
 
-WIDE: Final = 150  # from this width, details are beside the list, not below it
-BESIDE_MAX: Final = 90  # columns of details
-LOW: Final = 14  # lines; a shorter terminal shows no details
+SIDE_PANE_WIDTH_MIN: Final = 150  # from this width, details are beside the list, not below it
+DETAILS_WIDTH_MAX: Final = 90  # columns of details
+DETAILS_HEIGHT_MIN: Final = 14  # lines; a shorter terminal shows no details
 GAP: Final = "  "
-TABS_WIDE: Final = 108  # from this width, the tab bar is spaced out
-LAST_MIN: Final = 24  # the least useful width of the last column
-NODES_PART: Final = 3  # nodes get 1/N of the usage page's lines
+WIDE_TABS_WIDTH_MIN: Final = 108  # from this width, the tab bar is spaced out
+LAST_COLUMN_WIDTH_MIN: Final = 24  # the least useful width of the last column
+NODES_HEIGHT_DIVISOR: Final = 3  # nodes get 1/N of the usage page's lines
 
 _NOUNS: Final = {
-    Kind.USE: "task",
-    Kind.HISTORY: "revision",
-    Kind.DIFF: "difference",
+    PageKind.USE: "task",
+    PageKind.HISTORY: "revision",
+    PageKind.DIFF: "difference",
 }
 _PAGES_WITH_SUBJECT: Final = frozenset(
-    {Kind.LOGS, Kind.EXPLAIN, Kind.HISTORY, Kind.GRAPHS, Kind.EVENTS, Kind.SECRETS}
+    {
+        PageKind.LOGS,
+        PageKind.EXPLAIN,
+        PageKind.HISTORY,
+        PageKind.GRAPHS,
+        PageKind.EVENTS,
+        PageKind.SECRETS,
+    }
 )
 _LOG_SOURCE_TONES: Final = (Tone.FIRST, Tone.SECOND, Tone.THIRD, Tone.FOURTH)
-_PAGES_WITHOUT_DETAILS: Final = (Kind.VALUES, Kind.SECRETS, Kind.HISTORY)
+_PAGES_WITHOUT_DETAILS: Final = (PageKind.VALUES, PageKind.SECRETS, PageKind.HISTORY)
 
 
-def frame(session: Session, width: int, height: int, now_s: float) -> list[Line]:
+def render_frame(session: Session, width: int, height: int, now_s: float) -> list[Line]:
     """Render the session into the terminal's lines.
 
     Args:
@@ -65,7 +81,7 @@ def frame(session: Session, width: int, height: int, now_s: float) -> list[Line]
 def _tab_bar(session: Session, width: int) -> Line:
     """Return the tab bar, with the count of healthy nodes if it fits."""
     current = session.pages[0].place.kind
-    is_wide = width >= TABS_WIDE
+    is_wide = width >= WIDE_TABS_WIDTH_MIN
     spans = [Span(" ")]
     for number, kind in enumerate(TABS, start=1):
         chosen = Tone.CHOSEN if kind is current else Tone.PLAIN
@@ -91,32 +107,32 @@ def _nodes_state(session: Session) -> Span:
 def _breadcrumbs(session: Session, width: int) -> Line:
     """Return the breadcrumb line, with the page's filter and counts on the right."""
     right = _counts(session)
-    if width < TABS_WIDE:
+    if width < WIDE_TABS_WIDTH_MIN:
         right += [Span(GAP), _nodes_state(session)]
-    available = width - 2 - sum(cells(span.text) for span in right)
+    available = width - 2 - sum(display_width(span.text) for span in right)
     last = len(session.pages) - 1
     spans = [Span(_crumb(session.page.place), Tone.STRONG)]
     for at in range(last - 1, -1, -1):  # the current page has priority over its ancestors
         crumb = _crumb(session.pages[at].place)
-        room_left = available - sum(cells(span.text) for span in spans) - len(" / … / ")
-        if cells(crumb) > room_left:
+        room_left = available - sum(display_width(span.text) for span in spans) - len(" / … / ")
+        if display_width(crumb) > room_left:
             spans[:0] = [Span("…", Tone.DIM, f"back {last - at}"), Span(" / ", Tone.DIM)]
             break
         spans[:0] = [Span(crumb, Tone.DIM, f"back {last - at}"), Span(" / ", Tone.DIM)]
     return _justify([Span(" "), *spans], right, width)
 
 
-def _crumb(place: Place) -> str:
+def _crumb(place: PageLocation) -> str:
     match place.kind:
-        case Kind.SERVICES if place.project:
+        case PageKind.SERVICES if place.project:
             return place.project
-        case Kind.TASKS if place.services:
+        case PageKind.TASKS if place.services:
             return ", ".join(place.services)
-        case Kind.TASKS if place.node:
+        case PageKind.TASKS if place.node:
             return place.node
-        case Kind.VALUES:
+        case PageKind.VALUES:
             return f"values of {place.key}"
-        case Kind.DIFF:
+        case PageKind.DIFF:
             return f"changes of revision {place.revision}"
         case kind if place.subject and kind in _PAGES_WITH_SUBJECT:
             return f"{kind.value} of {place.subject}"
@@ -135,24 +151,24 @@ def _counts(session: Session) -> list[Span]:
             spans.append(Span(f"{len(page.marked)} marked", Tone.CHOSEN))
         shown = f"{len(page.entries)} of " if page.wanted else ""
         if session.cluster.is_known and not page.is_loading:
-            spans.append(Span(f"{shown}{counted(page.total, noun)}", Tone.DIM))
-    elif page.place.kind is Kind.LOGS:
+            spans.append(Span(f"{shown}{pluralize(page.total, noun)}", Tone.DIM))
+    elif page.place.kind is PageKind.LOGS:
         assert isinstance(page, TextPage)
         state = "following" if page.is_following else "paused; End follows"
         since = f"since {page.since}, " if page.since else ""
-        spans.append(Span(f"{since}{counted(len(page.texts), 'line')}, {state}", Tone.DIM))
+        spans.append(Span(f"{since}{pluralize(len(page.texts), 'line')}, {state}", Tone.DIM))
     return [part for span in spans for part in (Span(GAP), span)][1:]
 
 
 def _justify(left: Sequence[Span], right: Sequence[Span], width: int) -> Line:
     """Return a line with something at each end; the left one is cut first."""
-    right_width = sum(cells(span.text) for span in right) + 1
+    right_width = sum(display_width(span.text) for span in right) + 1
     available = width - right_width
     spans: list[Span] = []
     for span in left:
-        text = cut(span.text, available)
+        text = truncate(span.text, available)
         spans.append(span._replace(text=text))
-        available -= cells(text)
+        available -= display_width(text)
         if text != span.text:
             break
     return Line((*spans, Span(" " * max(0, available)), *right, Span(" ")))
@@ -164,13 +180,15 @@ def _justify(left: Sequence[Span], right: Sequence[Span], width: int) -> Line:
 def _footer(session: Session, width: int, now_s: float) -> list[Line]:
     """Return the footer: notices, then the key hints or the prompt."""
     lines = []
-    if trouble := session.cluster.trouble(now_s):
-        lines.append(said(f" {trouble}", width, Tone.PASSING))
+    if trouble := session.cluster.staleness_warning(now_s):
+        lines.append(single_span_line(f" {trouble}", width, Tone.PASSING))
     if session.page.remark:
-        lines.append(said(f" {session.page.remark}", width, Tone.PASSING))
+        lines.append(single_span_line(f" {session.page.remark}", width, Tone.PASSING))
     if session.note:
         lines.append(
-            said(f" {session.note}", width, Tone.BAD if session.is_note_bad else Tone.GOOD)
+            single_span_line(
+                f" {session.note}", width, Tone.BAD if session.is_note_error else Tone.GOOD
+            )
         )
     if session.question is not None:
         keys = (("y", "yes"), ("n", "no"))
@@ -183,16 +201,18 @@ def _footer(session: Session, width: int, now_s: float) -> list[Line]:
     return lines
 
 
-def _prompt_line(prompt: Prompt, kind: Kind, width: int) -> Line:
+def _prompt_line(prompt: Prompt, kind: PageKind, width: int) -> Line:
     is_command = prompt.command.name == "command"
     label = ":" if is_command else f"{prompt.command.asks}: "
-    typed = Span(prompt.text, Tone.CURSOR if prompt.is_proposed else Tone.PLAIN)
+    typed = Span(prompt.text, Tone.CURSOR if prompt.is_default_text else Tone.PLAIN)
     spans = [Span(f" {label}", Tone.KEY), typed, Span(" ", Tone.CURSOR)]
     if is_command and " " not in prompt.text:
-        commands = [command for command in found_by_name(prompt.text) if works_on(command, kind)]
+        commands = [
+            command for command in find_commands(prompt.text) if is_available_on(command, kind)
+        ]
         names = "  ".join(command.name for command in commands)
         left = width - 5 - len(prompt.text)
-        spans.append(Span(f"  {cut(names, left)}", Tone.DIM))
+        spans.append(Span(f"  {truncate(names, left)}", Tone.DIM))
     return Line(tuple(spans))
 
 
@@ -200,13 +220,13 @@ def _hint(key: str, text: str, command: str) -> tuple[Span, ...]:
     return Span(key, Tone.KEY, command), Span(f" {text}", Tone.DIM, command), Span(GAP)
 
 
-def _hints(kind: Kind, width: int) -> Line:
+def _hints(kind: PageKind, width: int) -> Line:
     """Return as many of a page's key hints as fit, always ending with the help key."""
     last = _hint("?", "help", "help")
     available = width - 1 - sum(len(span.text) for span in last)
     spans: list[Span] = [Span(" ")]
     for command in COMMANDS:
-        if command.hint and works_on(command, kind):
+        if command.hint and is_available_on(command, kind):
             hint = _hint(_first_key(command), command.hint, command.name)
             available -= sum(len(span.text) for span in hint)
             if available < 0:
@@ -224,18 +244,20 @@ def _confirmation_lines(session: Session, width: int) -> list[Line]:
     assert question is not None
     lines = [_rule(question.title, width, Tone.STRONG)]
     lines += [
-        said(f" {part}", width) for text in question.lines for part in wrapped(text, width - 2)
+        single_span_line(f" {part}", width)
+        for text in question.lines
+        for part in wrap_words(text, width - 2)
     ]
     return lines
 
 
 def _rule(title: str, width: int, tone: Tone = Tone.DIM, command: str = "") -> Line:
     """Return a horizontal rule with a heading, and optionally a key hint at its end."""
-    key = _hint(_first_key(found_by_name(command)[0]), command, command)[:2] if command else ()
+    key = _hint(_first_key(find_commands(command)[0]), command, command)[:2] if command else ()
     end = (Span(" "), *key, Span(" ─", Tone.DIM)) if key else ()
     width -= sum(len(span.text) for span in end)
-    title = cut(title, width - 6)
-    rest = "─" * max(0, width - cells(title) - 4)
+    title = truncate(title, width - 6)
+    rest = "─" * max(0, width - display_width(title) - 4)
     return Line((Span("── ", Tone.DIM), Span(title, tone), Span(f" {rest}", Tone.DIM), *end))
 
 
@@ -245,10 +267,10 @@ def _rule(title: str, width: int, tone: Tone = Tone.DIM, command: str = "") -> L
 def _page_with_details(session: Session, width: int, height: int, now_s: float) -> list[Line]:
     page = session.page
     selected = page.selected if isinstance(page, ListPage) else None
-    if selected is None or height < LOW or page.place.kind in _PAGES_WITHOUT_DETAILS:
+    if selected is None or height < DETAILS_HEIGHT_MIN or page.place.kind in _PAGES_WITHOUT_DETAILS:
         return _page_lines(session, width, height, now_s)
-    if width >= WIDE:
-        beside = min(BESIDE_MAX, width * 2 // 5)
+    if width >= SIDE_PANE_WIDTH_MIN:
+        beside = min(DETAILS_WIDTH_MAX, width * 2 // 5)
         lines = _details(session, selected, beside - 1, height, now_s)
         shown = _page_lines(session, width - beside - 2, height, now_s)
         bar = Span(" │ ", Tone.DIM)
@@ -272,20 +294,23 @@ def _details(
 ) -> list[Line]:
     """Return `height` lines about the selected entry, its title first."""
     page, kind = session.page, session.page.place.kind
-    lines = [said(title_of(selected, kind), width, Tone.STRONG)]
+    lines = [single_span_line(title_of(selected, kind), width, Tone.STRONG)]
     shown = session.cluster.shown
     titles = [column.title for column in page.columns] if isinstance(page, ListPage) else []
-    lines += details(selected, kind, shown, session.history, titles, width=width, now_s=now_s)
+    lines += detail_lines(selected, kind, shown, session.history, titles, width=width, now_s=now_s)
     explanation = session.explanation
-    if explanation.service is not None and explanation.service == session.unexplained():
+    if explanation.service is not None and explanation.service == session.service_to_explain():
         above = " ".join(line.text for line in lines)
         further = [
             text for text in explanation.lines if (text.partition(": ")[2] or text) not in above
         ]
-        lines += [Line((Span(part),)) for text in further for part in wrapped(text, width)]
+        lines += [Line((Span(part),)) for text in further for part in wrap_words(text, width)]
     if len(lines) > height:
-        key = "e" if works_on(found_by_name("explain")[0], kind) else "c"
-        lines = [*lines[: height - 1], said(f"… {key} shows all of it", width, Tone.DIM)]
+        key = "e" if is_available_on(find_commands("explain")[0], kind) else "c"
+        lines = [
+            *lines[: height - 1],
+            single_span_line(f"… {key} shows all of it", width, Tone.DIM),
+        ]
     return lines + [Line()] * (height - len(lines))
 
 
@@ -303,16 +328,16 @@ def _page_lines(session: Session, width: int, height: int, now_s: float) -> list
     else:
         assert isinstance(page, ListPage)
         above = (
-            _usage_overview(session, width, height // NODES_PART)
-            if page.place.kind is Kind.USE
+            _usage_overview(session, width, height // NODES_HEIGHT_DIVISOR)
+            if page.place.kind is PageKind.USE
             else []
         )
         lines = above + _list_page_lines(page, width, height - len(above), now_s)
     if page.problem:
-        parts = wrapped(page.problem, width - 6)
-        lines = [Line(), *(said(f"   {part}", width, Tone.BAD) for part in parts)]
+        parts = wrap_words(page.problem, width - 6)
+        lines = [Line(), *(single_span_line(f"   {part}", width, Tone.BAD) for part in parts)]
     elif not session.cluster.is_known or page.is_loading:
-        lines = [Line(), said("   waiting for the cluster …", width, Tone.DIM)]
+        lines = [Line(), single_span_line("   waiting for the cluster …", width, Tone.DIM)]
     lines += [Line()] * (height - len(lines))
     return [line.fitted(width) for line in lines[:height]]
 
@@ -322,7 +347,7 @@ def _text_page_lines(page: TextPage, width: int, height: int) -> list[Line]:
     rows = page.rows(width - 2)
     if not rows:
         empty = "no line contains these words" if page.wanted else "there is no output yet"
-        return [Line(), said(f"   {empty}", width, Tone.DIM)]
+        return [Line(), single_span_line(f"   {empty}", width, Tone.DIM)]
     lines = []
     before = rows[page.top - 1][0] if page.top else -1
     for number, part in rows[page.top : page.top + height]:
@@ -342,7 +367,7 @@ def _text_page_lines(page: TextPage, width: int, height: int) -> list[Line]:
     return lines
 
 
-def _source_tone(text: Text) -> Tone:
+def _source_tone(text: TextLine) -> Tone:
     """Return the colour of a log line's source; stable per slot, different for neighbours."""
     return _LOG_SOURCE_TONES[sum(text.head.encode()) % len(_LOG_SOURCE_TONES)]
 
@@ -373,7 +398,7 @@ def _usage_overview(session: Session, width: int, height: int) -> list[Line]:
     states = Counter(task.state.name.lower() for task in session.cluster.shown.tasks.values())
     counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
     total = f" CPU {cpus(cpu[0])} of {cpus(cpu[1])}{GAP}memory {bytes_text(memory[0])} of "
-    lines = [said(f"{total}{bytes_text(memory[1])}{GAP}{counts}", width, Tone.STRONG)]
+    lines = [single_span_line(f"{total}{bytes_text(memory[1])}{GAP}{counts}", width, Tone.STRONG)]
     nodes.sort(
         key=lambda node: (
             node_tone(node) is Tone.GOOD,
@@ -416,7 +441,7 @@ def _list_page_lines(page: ListPage, width: int, height: int, now_s: float) -> l
             if page.wanted
             else _empty_message(page.place)
         )
-        return [Line(), said(f"   {text}", width, Tone.DIM)]
+        return [Line(), single_span_line(f"   {text}", width, Tone.DIM)]
     last = max(0, len(page.entries) - page.height)
     page.top = min(max(page.top, page.at - page.height + 1), page.at, last)
     shown = page.entries[page.top : page.top + page.height]
@@ -436,10 +461,10 @@ def _list_page_lines(page: ListPage, width: int, height: int, now_s: float) -> l
     return lines
 
 
-def _empty_message(place: Place) -> str:
-    if place.kind is Kind.PROJECTS:
+def _empty_message(place: PageLocation) -> str:
+    if place.kind is PageKind.PROJECTS:
         return "no project is running yet: `dray up` in the folder of a Compose file starts one"
-    noun = {Kind.DIFF: "no differences", Kind.USE: "no tasks"}.get(place.kind)
+    noun = {PageKind.DIFF: "no differences", PageKind.USE: "no tasks"}.get(place.kind)
     return noun or f"no {place.kind.value}"
 
 
@@ -459,7 +484,7 @@ def _headings(page: ListPage, columns: Sequence[tuple[int, int]], width: int) ->
 def _column_heading(page: ListPage, number: int) -> str:
     """Return a column's heading; the one that sorts says in which direction."""
     title = page.columns[number].title
-    is_sorting = number == page.sorted_by and page.place.kind is not Kind.HISTORY
+    is_sorting = number == page.sorted_by and page.place.kind is not PageKind.HISTORY
     return f"{title} {'▴' if page.is_reversed else '▾'}" if is_sorting else title
 
 
@@ -473,14 +498,14 @@ def _fit_columns(
     """
     sizes = page.sizes
     for number in range(len(page.columns)):
-        widest = max(cells(row[number]) for row in rows)
+        widest = max(display_width(row[number]) for row in rows)
         title = len(_column_heading(page, number))
         sizes[number] = max(sizes.get(number, 0), widest, title)
     left = list(range(len(page.columns)))
 
     def total() -> int:
         last = left[-1]
-        least = min(sizes[last], max(LAST_MIN, len(page.columns[last].title)))
+        least = min(sizes[last], max(LAST_COLUMN_WIDTH_MIN, len(page.columns[last].title)))
         return sum(sizes[number] + len(GAP) for number in left[:-1]) + least
 
     while total() > width:

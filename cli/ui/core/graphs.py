@@ -11,16 +11,16 @@ from dray.cli.ui.core.spans import Line, Span, Tone
 from dray.cli.views.text import bytes_text
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.places import Place
+    from dray.cli.ui.core.locations import PageLocation
     from dray.views import UsageHistory, UsageSeries
 
-__all__ = ["GraphPage", "bars", "graph_lines", "used_by"]
+__all__ = ["GraphPage", "bar_rows", "graph_lines", "total_usage"]
 
-MINUTES: Final = 60
+HISTORY_MINUTES: Final = 60
 _EIGHTHS: Final = " ▁▂▃▄▅▆▇█"
 
 
-class Measure(NamedTuple):
+class Metric(NamedTuple):
     """One graph: its title, what it shows, and how a value is written."""
 
     title: str
@@ -29,11 +29,11 @@ class Measure(NamedTuple):
 
 
 _METRICS: Final = (
-    Measure("CPU", lambda used: used.cpu_millis, lambda value: f"{value / 10:.1f} %"),
-    Measure("memory", lambda used: used.memory_bytes, bytes_text),
-    Measure("received", lambda used: used.received_bytes, lambda value: f"{bytes_text(value)}/s"),
-    Measure("sent", lambda used: used.sent_bytes, lambda value: f"{bytes_text(value)}/s"),
-    Measure(
+    Metric("CPU", lambda used: used.cpu_millis, lambda value: f"{value / 10:.1f} %"),
+    Metric("memory", lambda used: used.memory_bytes, bytes_text),
+    Metric("received", lambda used: used.received_bytes, lambda value: f"{bytes_text(value)}/s"),
+    Metric("sent", lambda used: used.sent_bytes, lambda value: f"{bytes_text(value)}/s"),
+    Metric(
         "connections", lambda used: used.connections_millis, lambda value: f"{value / 1000:.1f}/s"
     ),
 )
@@ -46,21 +46,21 @@ class GraphPage(Page):
         used: The usage per minute, oldest first.
     """
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: PageLocation) -> None:
         """Start without data."""
         super().__init__(place)
-        self.used = used_by(place, {})
+        self.used = total_usage(place, {})
 
     def learn(self, histories: Mapping[str, UsageHistory]) -> None:
         """Show the usage histories that nodes returned, by node name."""
         self.is_loading = False
-        self.used = used_by(self.place, histories)
+        self.used = total_usage(self.place, histories)
 
     def move(self, rows: int) -> None:
         """Do nothing: the page never scrolls."""
 
 
-def used_by(place: Place, histories: Mapping[str, UsageHistory]) -> UsageSeries:
+def total_usage(place: PageLocation, histories: Mapping[str, UsageHistory]) -> UsageSeries:
     """Return the usage of a page's subject, summed over all nodes."""
     if place.node:
         return _sum_series(history.machine for history in histories.values())
@@ -86,7 +86,7 @@ def _sum_series(series: Iterable[UsageSeries]) -> UsageSeries:
     return UsageSeries(*columns)
 
 
-def bars(values: Sequence[int], height: int, top: int) -> list[str]:
+def bar_rows(values: Sequence[int], height: int, top: int) -> list[str]:
     """Draw values as bars `height` lines tall, top line first; the value `top` fills a bar."""
     full = height * (len(_EIGHTHS) - 1)
     parts = [max(1, min(full, round(value / top * full))) if top else 1 for value in values]
@@ -105,8 +105,8 @@ def graph_lines(used: UsageSeries, width: int, height: int) -> list[Line]:
     graph_height, rest = divmod(
         max(height - 1, 0), len(measures)
     )  # lines of a graph with its title
-    columns = max(1, width // MINUTES)  # of one minute
-    minutes = min(MINUTES, width)
+    columns = max(1, width // HISTORY_MINUTES)  # of one minute
+    minutes = min(HISTORY_MINUTES, width)
     lines = []
     for number, measure in enumerate(measures):
         values = measure.values(used)[-minutes:]
@@ -116,7 +116,7 @@ def graph_lines(used: UsageSeries, width: int, height: int) -> list[Line]:
         drawn = [value for value in values for _ in range(columns)]
         lines += [
             Line((Span(bar.rjust(minutes * columns), Tone.FIRST),))
-            for bar in bars(drawn, max(1, graph_height - 1 + (number < rest)), highest)
+            for bar in bar_rows(drawn, max(1, graph_height - 1 + (number < rest)), highest)
         ]
     begin, end = f"{minutes} min ago", "now"
     axis = begin + end.rjust(minutes * columns - len(begin))

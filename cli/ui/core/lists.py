@@ -8,39 +8,47 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from dray.cli.storage.core import shown_name
-from dray.cli.ui.core.places import Kind, Place
+from dray.cli.storage.core import volume_display_name
+from dray.cli.ui.core.locations import PageKind, PageLocation
 from dray.cli.ui.core.spans import Tone
-from dray.cli.ui.core.usage import Use
+from dray.cli.ui.core.usage import Usage
 from dray.cli.views.jobs import JobsView
 from dray.cli.views.tables import Table
 from dray.cli.views.tasks import restarts_of, state_text
-from dray.cli.views.text import CRASH_LOOP, age, bytes_text, counted, cpus, ports_text, word
+from dray.cli.views.text import (
+    CRASH_LOOP,
+    bytes_text,
+    cpus,
+    enum_name,
+    format_age,
+    pluralize,
+    ports_text,
+)
 from dray.images import short_digests
 from dray.views import SlotState
 
 if TYPE_CHECKING:
     from dray.cli.storage.core import PlacedImage, PlacedVolume
-    from dray.cli.ui.core.cluster import Objects
+    from dray.cli.ui.core.cluster import ClusterObjects
     from dray.model import ProjectSpec
     from dray.views import Node, Service, SlotStateCount, Task
 
 __all__ = [
-    "ASKED",
     "COLUMNS",
+    "ON_DEMAND_PAGES",
     "Column",
     "Entry",
-    "columns_of",
-    "contents_table",
-    "entries_of",
     "image_entries",
-    "is_of",
-    "is_well",
+    "is_healthy",
     "matches",
     "node_tone",
+    "page_entries",
+    "secrets_table",
     "service_state",
     "slots_state",
     "state_tone",
+    "table_columns",
+    "task_matches_page",
     "task_tone",
     "volume_entries",
 ]
@@ -70,7 +78,7 @@ class Entry(NamedTuple):
     key: str
     name: str
     value: Any
-    use: Use | None = None
+    use: Usage | None = None
 
 
 def _plain_tone(_entry: Entry) -> Tone:
@@ -98,7 +106,7 @@ class Column:
     tone: Callable[[Entry], Tone] = _plain_tone
 
 
-def natural(name: str) -> tuple[str | int, ...]:
+def natural_sort_key(name: str) -> tuple[str | int, ...]:
     """Return a key for natural sorting: n2 before n10."""
     parts = _DIGITS.split(name)
     return tuple(int(part) if at % 2 else part for at, part in enumerate(parts))
@@ -109,7 +117,7 @@ def _text_column(title: str, text: Callable[[Any], str], spare: int = 0) -> Colu
     return Column(
         title,
         lambda entry, _: text(entry.value),
-        lambda entry: natural(text(entry.value)),
+        lambda entry: natural_sort_key(text(entry.value)),
         spare=spare,
     )
 
@@ -117,7 +125,7 @@ def _text_column(title: str, text: Callable[[Any], str], spare: int = 0) -> Colu
 def _age_column(title: str, unix_s: Callable[[Any], float], spare: int = 0) -> Column:
     return Column(
         title,
-        lambda entry, now_s: age(unix_s(entry.value), now_s),
+        lambda entry, now_s: format_age(unix_s(entry.value), now_s),
         lambda entry: -unix_s(entry.value),
         is_number=True,
         spare=spare,
@@ -125,7 +133,7 @@ def _age_column(title: str, unix_s: Callable[[Any], float], spare: int = 0) -> C
 
 
 def _name_column(title: str) -> Column:
-    return Column(title, lambda entry, _: entry.name, lambda entry: natural(entry.name))
+    return Column(title, lambda entry, _: entry.name, lambda entry: natural_sort_key(entry.name))
 
 
 # --- states ---
@@ -141,7 +149,7 @@ def task_tone(task: Task) -> Tone:
     return Tone.BAD if task.is_crash_looping else state_tone(task.state)
 
 
-def is_well(task: Task) -> bool:
+def is_healthy(task: Task) -> bool:
     """Return whether nothing need be done about a task."""
     return task_tone(task) is Tone.GOOD
 
@@ -156,7 +164,7 @@ def slots_state(slots: Sequence[SlotStateCount]) -> tuple[str, Tone]:
     if worst is None:
         return "nothing runs", Tone.DIM
     number = f"{counts[worst]} " if len(counts) > 1 and state_tone(worst) is not Tone.GOOD else ""
-    return f"{number}{word(worst)}", state_tone(worst)
+    return f"{number}{enum_name(worst)}", state_tone(worst)
 
 
 def service_state(service: Service) -> tuple[str, Tone]:
@@ -178,9 +186,11 @@ def node_tone(node: Node) -> Tone:
 
 
 def _node_state(node: Node) -> str:
-    availability = word(node.record.availability)
+    availability = enum_name(node.record.availability)
     aside = () if availability == "active" else (availability,)
-    return ", ".join((word(node.condition), *aside, *(word(fault.kind) for fault in node.faults)))
+    return ", ".join(
+        (enum_name(node.condition), *aside, *(enum_name(fault.kind) for fault in node.faults))
+    )
 
 
 def _running_count(slots: Iterable[SlotStateCount]) -> int:
@@ -250,7 +260,9 @@ _TASK_COLUMNS: Final = (
         tone=lambda entry: task_tone(entry.value),
     ),
     Column(
-        "NODE", lambda entry, _: entry.value.node_name, lambda entry: natural(entry.value.node_name)
+        "NODE",
+        lambda entry, _: entry.value.node_name,
+        lambda entry: natural_sort_key(entry.value.node_name),
     ),
     *_USAGE_COLUMNS,
     _age_column(
@@ -339,7 +351,7 @@ def _job_column(at: int, title: str) -> Column:
             return job.next_unix_s or math.inf
         if title == "STARTED":
             return -max((run.started_unix_s for run in job.runs), default=0.0)
-        return natural(text(each, 0.0))
+        return natural_sort_key(text(each, 0.0))
 
     return Column(title, text, order, spare={"NOTE": 1, "TOOK": 2, "RUN": 3}.get(title, 0))
 
@@ -352,7 +364,7 @@ _EVENT_COLUMNS: Final = (
     _age_column("AGE", lambda event: event.unix_s),
     Column(
         "LEVEL",
-        lambda entry, _: word(entry.value.level),
+        lambda entry, _: enum_name(entry.value.level),
         lambda entry: -entry.value.level.value,
         spare=1,
         tone=lambda entry: _LEVEL_TONES.get(entry.value.level.name, Tone.PLAIN),
@@ -390,19 +402,21 @@ _VOLUME_COLUMNS: Final = (
     _text_column("DRIVER", lambda item: item.volume.driver, spare=3),
     _text_column("USED BY", lambda item: ", ".join(item.volume.users)),
 )
-COLUMNS: Final[Mapping[Kind, tuple[Column, ...]]] = {
-    Kind.PROJECTS: _PROJECT_COLUMNS,
-    Kind.SERVICES: _SERVICE_COLUMNS,
-    Kind.JOBS: _JOB_COLUMNS,
-    Kind.TASKS: _TASK_COLUMNS,
-    Kind.USE: _TASK_COLUMNS,
-    Kind.NODES: _NODE_COLUMNS,
-    Kind.EVENTS: _EVENT_COLUMNS,
-    Kind.IMAGES: _IMAGE_COLUMNS,
-    Kind.VOLUMES: _VOLUME_COLUMNS,
+COLUMNS: Final[Mapping[PageKind, tuple[Column, ...]]] = {
+    PageKind.PROJECTS: _PROJECT_COLUMNS,
+    PageKind.SERVICES: _SERVICE_COLUMNS,
+    PageKind.JOBS: _JOB_COLUMNS,
+    PageKind.TASKS: _TASK_COLUMNS,
+    PageKind.USE: _TASK_COLUMNS,
+    PageKind.NODES: _NODE_COLUMNS,
+    PageKind.EVENTS: _EVENT_COLUMNS,
+    PageKind.IMAGES: _IMAGE_COLUMNS,
+    PageKind.VOLUMES: _VOLUME_COLUMNS,
 }
 """The columns of the pages that list objects of the cluster."""
-ASKED: Final = frozenset({Kind.EVENTS, Kind.JOBS, Kind.IMAGES, Kind.VOLUMES})
+ON_DEMAND_PAGES: Final = frozenset(
+    {PageKind.EVENTS, PageKind.JOBS, PageKind.IMAGES, PageKind.VOLUMES}
+)
 """The pages whose rows are fetched only while they are open."""
 
 
@@ -415,14 +429,14 @@ def _users(image: PlacedImage) -> str:
     """Return an image's users: its services, or else the number of its containers."""
     if image.services or not image.containers:
         return ", ".join(image.services)
-    return counted(image.containers, "container")
+    return pluralize(image.containers, "container")
 
 
 def _project_state(project: Any) -> tuple[str, Tone]:
     return ("being removed", Tone.PASSING) if project.is_removing else slots_state(project.slots)
 
 
-def columns_of(table: Table) -> tuple[Column, ...]:
+def table_columns(table: Table) -> tuple[Column, ...]:
     """Return the columns of a table that a command would print; its rows are the values."""
 
     def column(at: int, title: str) -> Column:
@@ -430,14 +444,14 @@ def columns_of(table: Table) -> tuple[Column, ...]:
         return Column(
             title,
             lambda entry, _: entry.value[at],
-            lambda entry: natural(entry.value[at]),
+            lambda entry: natural_sort_key(entry.value[at]),
             spare=spare and len(table.optional) + 1 - spare,
         )
 
     return tuple(column(at, title) for at, title in enumerate(table.columns))
 
 
-def contents_table(projects: Iterable[ProjectSpec]) -> Table:
+def secrets_table(projects: Iterable[ProjectSpec]) -> Table:
     """Return the secrets and configs of projects by name, and which services have them."""
     rows = []
     for spec in projects:
@@ -467,22 +481,24 @@ def image_entries(images: Iterable[PlacedImage]) -> list[Entry]:
 def volume_entries(volumes: Iterable[PlacedVolume]) -> list[Entry]:
     """Return the rows of volumes."""
     return [
-        Entry(f"{placed.node} {placed.volume.name}", shown_name(placed.volume), placed)
+        Entry(f"{placed.node} {placed.volume.name}", volume_display_name(placed.volume), placed)
         for placed in volumes
     ]
 
 
-def entries_of(place: Place, objects: Objects, use: Mapping[str, Use]) -> list[Entry]:
+def page_entries(
+    place: PageLocation, objects: ClusterObjects, use: Mapping[str, Usage]
+) -> list[Entry]:
     """Return a page's entries, unsorted."""
     match place.kind:
-        case Kind.PROJECTS:
+        case PageKind.PROJECTS:
             return [
                 Entry(key, key, project, use.get(key)) for key, project in objects.projects.items()
             ]
-        case Kind.NODES:
+        case PageKind.NODES:
             nodes = objects.nodes.items()
             return [Entry(key, node.record.name, node, use.get(key)) for key, node in nodes]
-        case Kind.SERVICES:
+        case PageKind.SERVICES:
             return [
                 Entry(
                     key, service.record.spec.name if place.project else key, service, use.get(key)
@@ -490,17 +506,17 @@ def entries_of(place: Place, objects: Objects, use: Mapping[str, Use]) -> list[E
                 for key, service in objects.services.items()
                 if place.project in ("", service.record.project)
             ]
-        case Kind.TASKS | Kind.USE:
+        case PageKind.TASKS | PageKind.USE:
             return [
                 Entry(key, _slot_name(task, place), task, use.get(key))
                 for key, task in objects.tasks.items()
-                if is_of(task, place)
+                if task_matches_page(task, place)
             ]
         case _:
             return []
 
 
-def is_of(task: Task, place: Place) -> bool:
+def task_matches_page(task: Task, place: PageLocation) -> bool:
     """Return whether a task belongs to what a page is about."""
     return (
         place.project in ("", task.slot.project)
@@ -509,7 +525,7 @@ def is_of(task: Task, place: Place) -> bool:
     )
 
 
-def _slot_name(task: Task, place: Place) -> str:
+def _slot_name(task: Task, place: PageLocation) -> str:
     slot = task.slot
     name = f"{slot.service}.{slot.slot}"
     return name if place.project else f"{slot.project}/{name}"

@@ -8,26 +8,26 @@ from sys import getsizeof
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cli.ui.core.lists import (
-    ASKED,
     COLUMNS,
+    ON_DEMAND_PAGES,
     Column,
     Entry,
-    columns_of,
-    entries_of,
-    is_well,
+    is_healthy,
     matches,
+    page_entries,
+    table_columns,
 )
-from dray.cli.ui.core.places import Kind, Place
-from dray.cli.ui.core.spans import Tone, chopped, plain
+from dray.cli.ui.core.locations import PageKind, PageLocation
+from dray.cli.ui.core.spans import Tone, sanitize, wrap_columns
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.cluster import Objects
-    from dray.cli.ui.core.usage import Use
+    from dray.cli.ui.core.cluster import ClusterObjects
+    from dray.cli.ui.core.usage import Usage
     from dray.cli.views.tables import Table
 
-__all__ = ["ListPage", "Page", "Text", "TextPage"]
+__all__ = ["ListPage", "Page", "TextLine", "TextPage"]
 
-TEXTS_MAX: Final = 20_000  # lines of one page; the oldest go first
+LINES_MAX: Final = 20_000  # lines of one page; the oldest go first
 BYTES_MAX: Final = 8 * 1024**2  # of all lines; a single one may have 64 KiB
 _TRIM_TO_FRACTION: Final = 0.9  # trim below the limit, since trimming redoes the layout
 
@@ -46,14 +46,17 @@ class Page:
         remark: A notice about its content, such as missing nodes; may be empty.
     """
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: PageLocation) -> None:
         """Open a page, scrolled to the top."""
         self.place = place
         self.wanted = ""
         self.height = 1
         self.top = 0
-        self.is_loading = place.kind in ASKED or place.kind not in (*COLUMNS, Kind.HELP)
-        self.editions = 0
+        self.is_loading = place.kind in ON_DEMAND_PAGES or place.kind not in (
+            *COLUMNS,
+            PageKind.HELP,
+        )
+        self.reload_count = 0
         self.problem = ""
         self.remark = ""
 
@@ -80,7 +83,7 @@ class ListPage(Page):
         sizes: The widest cell that each column has had, by its number.
     """
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: PageLocation) -> None:
         """Start without entries."""
         super().__init__(place)
         self.columns: Sequence[Column] = COLUMNS.get(place.kind, ())
@@ -88,7 +91,7 @@ class ListPage(Page):
         self.total = 0
         self.at = 0
         self.marked: set[str] = set()
-        self.sorted_by = 3 if place.kind is Kind.USE else 0
+        self.sorted_by = 3 if place.kind is PageKind.USE else 0
         self.is_reversed = False
         self.sizes: dict[int, int] = {}
         self._unfiltered: list[Entry] = []
@@ -104,10 +107,10 @@ class ListPage(Page):
         marked = [entry for entry in self._unfiltered if entry.key in self.marked]
         return marked or ([self.selected] if self.selected else [])
 
-    def learn(self, objects: Objects, use: dict[str, Use]) -> None:
+    def learn(self, objects: ClusterObjects, use: dict[str, Usage]) -> None:
         """Update the entries from the cluster state, if this page lists that."""
-        if self.place.kind in COLUMNS and self.place.kind not in ASKED:
-            self.show(entries_of(self.place, objects, use))
+        if self.place.kind in COLUMNS and self.place.kind not in ON_DEMAND_PAGES:
+            self.show(page_entries(self.place, objects, use))
 
     def show(self, entries: list[Entry]) -> None:
         """List these; the same entry stays selected wherever it is now."""
@@ -119,7 +122,7 @@ class ListPage(Page):
 
     def show_table(self, table: Table, keys: Iterable[str]) -> None:
         """List the rows of a table, each with its key."""
-        self.columns = columns_of(table)
+        self.columns = table_columns(table)
         self.show([Entry(key, row[0], row) for key, row in zip(keys, table.rows, strict=True)])
 
     def arrange(self) -> None:
@@ -137,8 +140,8 @@ class ListPage(Page):
             entries = sorted(entries, key=self.columns[self.sorted_by].order)
         if self.is_reversed:
             entries = entries[::-1]
-        if self.place.kind is Kind.USE:
-            entries = sorted(entries, key=lambda entry: is_well(entry.value))
+        if self.place.kind is PageKind.USE:
+            entries = sorted(entries, key=lambda entry: is_healthy(entry.value))
         self.entries = entries
         if selected is not None:
             self.select(selected.key)
@@ -180,7 +183,7 @@ class ListPage(Page):
             self.move(1)
 
 
-class Text(NamedTuple):
+class TextLine(NamedTuple):
     """A line of a text page, with an optional prefix such as its log source."""
 
     body: str
@@ -201,14 +204,14 @@ class TextPage(Page):
         since: The log start time as typed; empty for the last lines.
     """
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: PageLocation) -> None:
         """Start without lines."""
         super().__init__(place)
-        self.texts: list[Text] = []
-        self.is_folded = True
+        self.texts: list[TextLine] = []
+        self.is_wrapped = True
         self.has_times = False
         self.searched = ""
-        self.is_following = place.kind is Kind.LOGS
+        self.is_following = place.kind is PageKind.LOGS
         self.since = ""
         self.head_width = 0
         self._found = -1  # the row that was found last
@@ -216,11 +219,11 @@ class TextPage(Page):
         self._bytes = 0  # of all lines
         self._rows: list[tuple[int, str]] = []  # line and part of it, as they are laid out
 
-    def add(self, texts: Iterable[Text]) -> None:
+    def add(self, texts: Iterable[TextLine]) -> None:
         """Add lines at the end."""
         self.is_loading = False
         first = len(self.texts)
-        self.texts += [text._replace(body=plain(text.body)) for text in texts]
+        self.texts += [text._replace(body=sanitize(text.body)) for text in texts]
         self._bytes += sum(getsizeof(text.body) for text in self.texts[first:])
         widest = max((len(text.head) for text in self.texts[first:]), default=0)
         if excess := self._count_excess_lines():
@@ -237,8 +240,8 @@ class TextPage(Page):
     def _count_excess_lines(self) -> int:
         """Return how many of the oldest lines have to go, and count the bytes of the others."""
         excess = 0
-        if len(self.texts) > TEXTS_MAX:
-            excess = len(self.texts) - int(TEXTS_MAX * _TRIM_TO_FRACTION)
+        if len(self.texts) > LINES_MAX:
+            excess = len(self.texts) - int(LINES_MAX * _TRIM_TO_FRACTION)
             self._bytes -= sum(getsizeof(text.body) for text in self.texts[:excess])
         if self._bytes > BYTES_MAX:
             while self._bytes > BYTES_MAX * _TRIM_TO_FRACTION:
@@ -276,10 +279,10 @@ class TextPage(Page):
         for number, text in enumerate(self.texts[first:], start=first):
             if not self.wanted or matches(f"{text.head} {text.body}", self.wanted):
                 width = self._width - self.head_columns(text)
-                parts = chopped(text.body, width) if self.is_folded else [text.body]
+                parts = wrap_columns(text.body, width) if self.is_wrapped else [text.body]
                 self._rows += [(number, part) for part in parts]
 
-    def head_columns(self, text: Text) -> int:
+    def head_columns(self, text: TextLine) -> int:
         """Return how many columns stand before a line."""
         times = len(text.time) + 1 if self.has_times and text.time else 0
         return times + (self.head_width + 1 if self.head_width else 0)
@@ -293,7 +296,7 @@ class TextPage(Page):
         """Scroll by `rows`; reaching the end of a log resumes following it."""
         last = max(0, len(self._rows) - self.height)
         self.top = max(0, min(self.top + rows, last))
-        self.is_following = self.place.kind is Kind.LOGS and self.top == last
+        self.is_following = self.place.kind is PageKind.LOGS and self.top == last
 
     def find(self, step: int) -> bool:
         """Go to the next row that has what is looked for, or with -1 to the one before."""

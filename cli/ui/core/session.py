@@ -5,24 +5,24 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from dray.cli.ui.core.cluster import Cluster
-from dray.cli.ui.core.commands import COMMANDS, Command, found_by_name, works_on
-from dray.cli.ui.core.effects import Carry, Effect, Quit
+from dray.cli.ui.core.cluster import ClusterState
+from dray.cli.ui.core.commands import COMMANDS, Command, find_commands, is_available_on
+from dray.cli.ui.core.effects import ApplyChange, Effect, Quit
 from dray.cli.ui.core.graphs import GraphPage
 from dray.cli.ui.core.lists import service_state
+from dray.cli.ui.core.locations import TEXT_PAGES, PageKind, PageLocation
 from dray.cli.ui.core.pages import ListPage, Page, TextPage
-from dray.cli.ui.core.places import TEXTS, Kind, Place
-from dray.cli.ui.core.spans import Line, Tone, cells, plain
-from dray.cli.ui.core.usage import Use, UseSamples, service_key, used
+from dray.cli.ui.core.spans import Line, Tone, display_width, sanitize
+from dray.cli.ui.core.usage import Usage, UsageSamples, current_usage, service_key
 from dray.model import ServiceKey
 from dray.views import Service, Task
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.changes import Question
+    from dray.cli.ui.core.changes import Confirmation
 
 __all__ = ["Explanation", "Prompt", "Session"]
 
-TYPED_MAX = 200  # characters
+PROMPT_LENGTH_MAX = 200  # characters
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class Prompt:
 
     command: Command
     text: str = ""
-    is_proposed: bool = False
+    is_default_text: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,21 +67,24 @@ class Session:
     """
 
     def __init__(
-        self, project: str = "", kind: Kind = Kind.PROJECTS, cluster: Cluster | None = None
+        self,
+        project: str = "",
+        kind: PageKind = PageKind.PROJECTS,
+        cluster: ClusterState | None = None,
     ) -> None:
         """Begin with a page; with a project its services are the first one."""
-        self.cluster = cluster or Cluster()
+        self.cluster = cluster or ClusterState()
         self.project = project
         self.prompt: Prompt | None = None
-        self.question: Question | None = None
+        self.question: Confirmation | None = None
         self.presses = 0
         self.note = ""
-        self.is_note_bad = False
-        self.history = UseSamples()
-        self.use: dict[str, Use] = {}
+        self.is_note_error = False
+        self.history = UsageSamples()
+        self.use: dict[str, Usage] = {}
         self.explanation = Explanation()
-        first = Kind.SERVICES if project and kind is Kind.PROJECTS else kind
-        self.pages: list[Page] = [_create_page(Place(first, project=project))]
+        first = PageKind.SERVICES if project and kind is PageKind.PROJECTS else kind
+        self.pages: list[Page] = [_create_page(PageLocation(first, project=project))]
 
     @property
     def page(self) -> Page:
@@ -93,7 +96,7 @@ class Session:
     def refresh(self) -> None:
         """Update the current page and the usage from the cluster state."""
         shown = self.cluster.shown
-        self.use = used(shown.tasks.values(), shown.nodes.values())
+        self.use = current_usage(shown.tasks.values(), shown.nodes.values())
         if isinstance(self.page, ListPage) and self.cluster.is_known:
             self.page.learn(shown, self.use)
 
@@ -101,7 +104,7 @@ class Session:
         """Record the current usage for the graphs."""
         self.history.note(self.use)
 
-    def ask(self, question: Question, presses: int) -> None:
+    def ask(self, question: Confirmation, presses: int) -> None:
         """Show a confirmation, unless keys were pressed since: the next might be a stray "y".
 
         Args:
@@ -117,9 +120,9 @@ class Session:
 
     def tell(self, note: str, *, is_bad: bool = False) -> None:
         """Show a message in the footer."""
-        self.note, self.is_note_bad = plain(note), is_bad
+        self.note, self.is_note_error = sanitize(note), is_bad
 
-    def unexplained(self) -> ServiceKey | None:
+    def service_to_explain(self) -> ServiceKey | None:
         """Return the selected entry's service if it is unhealthy; otherwise None."""
         page = self.page
         selected = page.selected if isinstance(page, ListPage) else None
@@ -136,7 +139,7 @@ class Session:
 
     # --- pages ---
 
-    def go(self, place: Place, *, is_root: bool = False) -> None:
+    def go(self, place: PageLocation, *, is_root: bool = False) -> None:
         """Push a page onto the stack, or with `is_root` replace the stack."""
         self.pages = [*([] if is_root else self.pages), _create_page(place)]
         self.refresh()
@@ -169,7 +172,7 @@ class Session:
             (
                 command
                 for command in COMMANDS
-                if key in command.keys.split() and works_on(command, kind)
+                if key in command.keys.split() and is_available_on(command, kind)
             ),
             None,
         )
@@ -185,7 +188,7 @@ class Session:
         """
         self.presses += 1
         for span in line.spans:
-            column -= cells(span.text)
+            column -= display_width(span.text)
             if column < 0:
                 if span.command and self.question is not None:
                     return self.press(span.command)
@@ -202,35 +205,35 @@ class Session:
     def paste(self, text: str) -> None:
         """Add a text to the line that is typed."""
         if self.prompt is not None:
-            self._append_to_prompt(self.prompt, plain(" ".join(text.split())))
+            self._append_to_prompt(self.prompt, sanitize(" ".join(text.split())))
 
     def run(self, command: Command, argument: str = "") -> Effect | None:
         """Run a command; if it needs an argument and has none, open its prompt."""
         if command.asks and not argument:
             proposed = command.begins(self)
-            self.prompt = Prompt(command, proposed, is_proposed=bool(proposed))
+            self.prompt = Prompt(command, proposed, is_default_text=bool(proposed))
             return None
         return command.act(self, argument)
 
     def run_line(self, line: str) -> Effect | None:
         """Run a command line: a command's name or a prefix of it, then its argument."""
         name, _, argument = line.strip().partition(" ")
-        matches = found_by_name(name)
+        matches = find_commands(name)
         if not name:
             return None
         if not matches:
             self.tell(f"There is no command {name!r}; ? lists them all", is_bad=True)
             return None
         command = matches[0]
-        if not works_on(command, self.page.place.kind):
+        if not is_available_on(command, self.page.place.kind):
             self.tell(f"{command.name}: not available on this page; see ?", is_bad=True)
             return None
         return self.run(command, argument.strip())
 
-    def _handle_confirmation_key(self, question: Question, key: str) -> Effect | None:
+    def _handle_confirmation_key(self, question: Confirmation, key: str) -> Effect | None:
         if key in ("y", "Y"):
             self.question = None
-            return Carry(question)
+            return ApplyChange(question)
         if key in ("n", "N", "escape", "q"):
             self.question = None
             self.tell("Nothing was changed")
@@ -248,13 +251,13 @@ class Session:
                 if prompt.command.is_live:
                     prompt.command.act(self, "")
             case "backspace":
-                self._set_prompt_text(prompt, "" if prompt.is_proposed else text[:-1])
+                self._set_prompt_text(prompt, "" if prompt.is_default_text else text[:-1])
             case "ctrl+u":
                 self._set_prompt_text(prompt, "")
             case "ctrl+w":
                 self._set_prompt_text(prompt, text.rstrip().rpartition(" ")[0])
             case "tab" if prompt.command.name == "command" and " " not in text:
-                matches = found_by_name(text)
+                matches = find_commands(text)
                 self._set_prompt_text(prompt, f"{matches[0].name} " if matches else text)
             case _:
                 typed = " " if key == "space" else key
@@ -263,15 +266,15 @@ class Session:
         return None
 
     def _append_to_prompt(self, prompt: Prompt, text: str) -> None:
-        self._set_prompt_text(prompt, text if prompt.is_proposed else prompt.text + text)
+        self._set_prompt_text(prompt, text if prompt.is_default_text else prompt.text + text)
 
     def _set_prompt_text(self, prompt: Prompt, text: str) -> None:
-        self.prompt = replace(prompt, text=text[:TYPED_MAX], is_proposed=False)
+        self.prompt = replace(prompt, text=text[:PROMPT_LENGTH_MAX], is_default_text=False)
         if prompt.command.is_live:
             prompt.command.act(self, text)
 
 
-def _create_page(place: Place) -> Page:
-    if place.kind is Kind.GRAPHS:
+def _create_page(place: PageLocation) -> Page:
+    if place.kind is PageKind.GRAPHS:
         return GraphPage(place)
-    return TextPage(place) if place.kind in TEXTS else ListPage(place)
+    return TextPage(place) if place.kind in TEXT_PAGES else ListPage(place)

@@ -10,18 +10,18 @@ from typing import Final, NamedTuple
 from rich.cells import cell_len, chop_cells, set_cell_size
 
 __all__ = [
-    "LOOKS",
+    "TONE_STYLES",
     "Line",
     "Span",
     "Tone",
-    "cells",
-    "chopped",
-    "cut",
+    "display_width",
     "fit",
-    "plain",
-    "printed",
-    "said",
-    "wrapped",
+    "sanitize",
+    "single_span_line",
+    "to_ansi",
+    "truncate",
+    "wrap_columns",
+    "wrap_words",
 ]
 
 _ESCAPES: Final = re.compile(
@@ -55,7 +55,7 @@ class Tone(enum.Enum):
     FOURTH = enum.auto()
 
 
-LOOKS: Final = {
+TONE_STYLES: Final = {
     Tone.PLAIN: "",
     Tone.DIM: "dim",
     Tone.STRONG: "bold",
@@ -116,28 +116,28 @@ class Line(NamedTuple):
 
     def fitted(self, width: int) -> Line:
         """Pad or truncate the line to exactly `width` columns."""
-        space = width - sum(cells(span.text) for span in self.spans)
+        space = width - sum(display_width(span.text) for span in self.spans)
         if space >= 0:
             return self._replace(spans=(*self.spans, Span(" " * space)))
         spans = []
         for span in self.spans:
-            spans.append(span._replace(text=cut(span.text, width)))
-            width -= cells(spans[-1].text)
+            spans.append(span._replace(text=truncate(span.text, width)))
+            width -= display_width(spans[-1].text)
         return self._replace(spans=tuple(spans))
 
 
-def printed(line: Line, *, is_color: bool) -> str:
+def to_ansi(line: Line, *, is_color: bool) -> str:
     """Return a line with ANSI escape codes."""
     parts = []
     for at, (text, tone, _) in enumerate(line.spans):
-        codes = [_CODES[word] for word in LOOKS[tone].split()]
+        codes = [_CODES[word] for word in TONE_STYLES[tone].split()]
         codes = [code for code in codes if is_color or code < COLOR_MIN]
         codes += [_CODES["reverse"]] * (at < line.selected)
         parts.append(f"\x1b[{';'.join(map(str, codes))}m{text}\x1b[m" if codes else text)
     return "".join(parts)
 
 
-def plain(text: str) -> str:
+def sanitize(text: str) -> str:
     """Return a text on one line, without escape sequences or control characters."""
     if text.isprintable():
         return text
@@ -148,15 +148,15 @@ def plain(text: str) -> str:
     ).rstrip()
 
 
-def cells(text: str) -> int:
+def display_width(text: str) -> int:
     """Return how many columns a text takes."""
     return len(text) if text.isascii() else cell_len(text)
 
 
-def cut(text: str, width: int) -> str:
+def truncate(text: str, width: int) -> str:
     """Truncate a text to at most `width` columns, marking the cut with "…"."""
-    text = plain(text)
-    if cells(text) <= width:
+    text = sanitize(text)
+    if display_width(text) <= width:
         return text
     if width < 1:
         return ""
@@ -166,24 +166,24 @@ def cut(text: str, width: int) -> str:
 
 def fit(text: str, width: int, *, is_right: bool = False) -> str:
     """Pad or truncate a text to exactly `width` columns."""
-    text = cut(text, width)
-    space = " " * (width - cells(text))
+    text = truncate(text, width)
+    space = " " * (width - display_width(text))
     return space + text if is_right else text + space
 
 
-def said(text: str, width: int, tone: Tone = Tone.PLAIN) -> Line:
+def single_span_line(text: str, width: int, tone: Tone = Tone.PLAIN) -> Line:
     """Return a line of one tone."""
     return Line((Span(fit(text, width), tone),))
 
 
-def wrapped(text: str, width: int) -> list[str]:
+def wrap_words(text: str, width: int) -> list[str]:
     """Return prose in lines that are broken between words."""
-    return textwrap.wrap(plain(text), max(1, width)) or [""]
+    return textwrap.wrap(sanitize(text), max(1, width)) or [""]
 
 
-def chopped(text: str, width: int) -> list[str]:
+def wrap_columns(text: str, width: int) -> list[str]:
     """Split a text into pieces of `width` columns, as a terminal would wrap it."""
-    if width < 1 or cells(text) <= width:
+    if width < 1 or display_width(text) <= width:
         return [text]
     if text.isascii():
         return [text[start : start + width] for start in range(0, len(text), width)]

@@ -10,20 +10,20 @@ if TYPE_CHECKING:
     from dray.views import Node, Task
 
 __all__ = [
-    "SAMPLE_S",
-    "Use",
-    "UseSamples",
-    "graph",
+    "SAMPLE_INTERVAL_S",
+    "Usage",
+    "UsageSamples",
+    "current_usage",
     "node_key",
     "service_key",
+    "sparkline",
     "task_key",
-    "used",
 ]
 
-Use: TypeAlias = tuple[int, int]
+Usage: TypeAlias = tuple[int, int]
 """Thousandths of a CPU, and bytes of memory."""
 
-SAMPLE_S: Final = 5.0  # as often as schedulers report usage
+SAMPLE_INTERVAL_S: Final = 5.0  # as often as schedulers report usage
 SAMPLES_MAX: Final = 120  # 2 KB for each object
 _BARS: Final = "▁▂▃▄▅▆▇█"
 
@@ -44,9 +44,9 @@ def node_key(name: str) -> str:
     return f"node {name}"
 
 
-def used(tasks: Iterable[Task], nodes: Iterable[Node]) -> dict[str, Use]:
+def current_usage(tasks: Iterable[Task], nodes: Iterable[Node]) -> dict[str, Usage]:
     """Return the current usage by the keys of tasks, services, projects and nodes."""
-    usage_by_key: dict[str, Use] = {}
+    usage_by_key: dict[str, Usage] = {}
     for task in tasks:
         usage = task.usage
         if usage is None:
@@ -64,15 +64,15 @@ def used(tasks: Iterable[Task], nodes: Iterable[Node]) -> dict[str, Use]:
     return usage_by_key
 
 
-class UseSamples:
+class UsageSamples:
     """The recent usage samples by key; keys that disappear are forgotten."""
 
     def __init__(self) -> None:
         """Start without samples."""
         self._samples: dict[str, array[int]] = {}
 
-    def note(self, now: Mapping[str, Use]) -> None:
-        """Take a sample of everything, every `SAMPLE_S` seconds."""
+    def note(self, now: Mapping[str, Usage]) -> None:
+        """Take a sample of everything, every `SAMPLE_INTERVAL_S` seconds."""
         samples: dict[str, array[int]] = {}
         for key, use in now.items():
             kept = samples[key] = self._samples.get(key) or array("q")
@@ -87,7 +87,7 @@ class UseSamples:
         return kept[::2], kept[1::2]
 
 
-def graph(values: Sequence[int], width: int, whole: int = 0) -> str:
+def sparkline(values: Sequence[int], width: int, whole: int = 0) -> str:
     """Return the last values as bars, the newest last.
 
     Args:

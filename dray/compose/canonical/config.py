@@ -12,16 +12,16 @@ from dray.compose.canonical.implied import normalise, project_name_of
 from dray.compose.canonical.shape import shape
 from dray.compose.canonical.short_syntax import seccomp_file
 from dray.compose.checks.references import check_project
+from dray.compose.merge.expansion_limits import count_env_files, count_repeats
 from dray.compose.merge.files import Scope, load_tree
-from dray.compose.merge.repeats import count_env_files, count_repeats
 from dray.compose.parse.dotenv import ENV_BYTES_MAX
-from dray.compose.parse.interpolate import BadTemplate, substitute
+from dray.compose.parse.interpolate import InterpolationError, substitute
 from dray.compose.parse.redaction import Redactor
 from dray.compose.parse.tree import Keys, Map, Mark, Problems, Refused, Seq, mark_at
-from dray.compose.session import Session, WithoutEnvFile
+from dray.compose.session import MalformedEnvFallback, Session
 from dray.compose.types import COMPLETED, FileSystem, LoadRequest, Position, Problem, Rejected
 
-__all__ = ["Canonical", "Reading", "canonicalise", "read_project"]
+__all__ = ["Canonical", "ReadResult", "canonicalise", "read_project"]
 
 _PLACEHOLDER_NAME: Final = "project"  # placeholder while the project's name is invalid
 
@@ -68,7 +68,7 @@ class Canonical:
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ReadResult:
     """The result of reading a project's files, possibly with problems.
 
     Attributes:
@@ -101,7 +101,7 @@ def canonicalise(request: LoadRequest, files: FileSystem) -> Canonical | Rejecte
     return reading.canonical
 
 
-def read_project(request: LoadRequest, files: FileSystem) -> Reading:
+def read_project(request: LoadRequest, files: FileSystem) -> ReadResult:
     """Like `canonicalise`, but also return the valid part of a project that has problems.
 
     Args:
@@ -117,8 +117,8 @@ def read_project(request: LoadRequest, files: FileSystem) -> Reading:
     if without is not None and without.is_needed:  # other problems may be consequences
         problems = Problems()
         problems.add(without.mark, "", without.message)
-        return Reading(None, problems)
-    return Reading(canonical, session.problems, session.redactor)
+        return ReadResult(None, problems)
+    return ReadResult(canonical, session.problems, session.redactor)
 
 
 def _canonicalise(session: Session) -> Canonical:
@@ -200,7 +200,7 @@ def _unset_warning(name: str, mark: Mark | None) -> Problem:
     )
 
 
-def _environment(session: Session, directory: str) -> dict[str, str] | WithoutEnvFile:
+def _environment(session: Session, directory: str) -> dict[str, str] | MalformedEnvFallback:
     """Return the variables: those of the request, and those that env files add."""
     request = session.request
     given = dict(request.environment)
@@ -228,7 +228,7 @@ def _project_name(session: Session, directory: str, environment: Mapping[str, st
     if named and request.interpolate:
         try:
             named = substitute(named, environment.get)
-        except BadTemplate as error:
+        except InterpolationError as error:
             problems.add(mark, ("name",), error.message, error.hint)
             return _PLACEHOLDER_NAME
     name = project_name_of(named or posixpath.basename(directory.rstrip("/")))

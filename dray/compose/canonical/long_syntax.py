@@ -8,19 +8,24 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from dray.compose.canonical.short_syntax import BadShort, parse_device, parse_ports, parse_volume
+from dray.compose.canonical.short_syntax import (
+    ShortSyntaxError,
+    parse_device,
+    parse_ports,
+    parse_volume,
+)
 from dray.compose.parse.scalars import scalar_text
 from dray.compose.parse.tree import Keys, Map, Problems, Seq, set_marks
 from dray.compose.session import Session
 
-__all__ = ["fill_defaults", "lengthen", "lengthen_service"]
+__all__ = ["expand_service_syntax", "expand_short_syntax", "fill_defaults"]
 
 PORTS_MAX: Final = 10_000  # ports of one service, with its ranges written out
 _PORT_VALUES: Final = 3  # values that a port of a range counts as: 65,535 ports fit a project
 _STARTED: Final = "service_started"
 
 
-def lengthen(session: Session, tree: Map) -> None:
+def expand_short_syntax(session: Session, tree: Map) -> None:
     """Expand short syntax to long syntax, in place.
 
     In files that are not interpolated, what cannot be read is left alone.
@@ -32,7 +37,7 @@ def lengthen(session: Session, tree: Map) -> None:
     if isinstance(services, Map):
         for name, service in services.items():
             if isinstance(service, Map):
-                lengthen_service(session, service, name)
+                expand_service_syntax(session, service, name)
     for section in ("volumes", "networks", "secrets", "configs"):
         resources = tree.get(section)
         for name, resource in resources.items() if isinstance(resources, Map) else ():
@@ -40,7 +45,7 @@ def lengthen(session: Session, tree: Map) -> None:
                 _expand_external(resource, (section, name), session.problems)
 
 
-def lengthen_service(session: Session, service: Map, name: str) -> None:
+def expand_service_syntax(session: Session, service: Map, name: str) -> None:
     """Expand the short syntax of one service, in place."""
     path: Keys = ("services", name)
     sink = session.problems if session.request.interpolate else Problems()
@@ -176,7 +181,7 @@ def _expand_items(
             mark = items.mark_of(index)
             try:
                 items[index] = set_marks(parse(item), mark)
-            except BadShort as error:
+            except ShortSyntaxError as error:
                 problems.add(mark, (*path, key, index), str(error))
 
 
@@ -193,11 +198,11 @@ def _expand_ports(session: Session, service: Map, path: Keys, problems: Problems
         try:
             parsed = parse_ports(str(item))
             if len(result) + len(parsed) > PORTS_MAX:
-                raise BadShort(f"the service has more than {PORTS_MAX:,} ports")
+                raise ShortSyntaxError(f"the service has more than {PORTS_MAX:,} ports")
             session.spend(_PORT_VALUES * (len(parsed) - 1), mark, (*path, "ports"))
             for port in parsed:
                 result.add(set_marks(port, mark or ports.mark), mark)
-        except BadShort as error:
+        except ShortSyntaxError as error:
             node = (*path, "ports", len(result))  # of the list that is being made
             problems.add(ports.mark_of(index), (*path, "ports", index), str(error), node=node)
             result.add(item, mark)

@@ -11,12 +11,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
-from dray.compose.canonical.short_syntax import BadShort, split_command
+from dray.compose.canonical.short_syntax import ShortSyntaxError, split_command
 from dray.compose.parse.interpolate import boolean_of, float_of, integer_of
 from dray.compose.parse.scalars import scalar_text
 from dray.compose.parse.tree import Keys, Map, Mark, Problems, Seq
 from dray.compose.schema.keys import COMPOSE
-from dray.compose.schema.value_types import Kind
+from dray.compose.schema.value_types import ValueType
 from dray.errors import DrayError
 from dray.units import parse_bytes, parse_duration
 
@@ -52,7 +52,9 @@ def shape(tree: Map, problems: Problems, *, keep_templates: bool = False) -> Map
     return result
 
 
-def _convert_value(value: Any, kind: Kind, path: Keys, mark: Mark | None, context: _Context) -> Any:
+def _convert_value(
+    value: Any, kind: ValueType, path: Keys, mark: Mark | None, context: _Context
+) -> Any:
     """Return a value in canonical form, or `_OMIT`."""
     converter = _CONVERTERS.get(kind.form)
     if converter is not None:
@@ -81,7 +83,7 @@ def _convert_value(value: Any, kind: Kind, path: Keys, mark: Mark | None, contex
     return shaped
 
 
-def _convert_record(value: Map, kind: Kind, path: Keys, context: _Context) -> Map:
+def _convert_record(value: Map, kind: ValueType, path: Keys, context: _Context) -> Map:
     assert kind.fields is not None
     result = Map(value.mark)
     for key in sorted(value):
@@ -102,7 +104,7 @@ def _convert_record(value: Map, kind: Kind, path: Keys, context: _Context) -> Ma
     return result
 
 
-def _convert_map(value: Map, kind: Kind, path: Keys, context: _Context) -> Map:
+def _convert_map(value: Map, kind: ValueType, path: Keys, context: _Context) -> Map:
     assert kind.values is not None
     result = Map(value.mark)
     for key in sorted(value):
@@ -114,7 +116,7 @@ def _convert_map(value: Map, kind: Kind, path: Keys, context: _Context) -> Map:
     return result
 
 
-def _convert_list(value: Seq, kind: Kind, path: Keys, context: _Context) -> Seq:
+def _convert_list(value: Seq, kind: ValueType, path: Keys, context: _Context) -> Seq:
     assert kind.items is not None
     result = Seq(value.mark)
     for index, inner in enumerate(value):
@@ -262,7 +264,7 @@ def _to_command(value: Any) -> Any:
     try:
         for word in split_command(scalar_text(value)):
             result.add(word, None)
-    except BadShort as error:
+    except ShortSyntaxError as error:
         raise _BadValue(str(error)) from None
     return result
 
@@ -404,7 +406,7 @@ def _without_extensions(value: Any, path: tuple[str, ...]) -> Any:
 
 def _has_user_keys(path: tuple[str, ...]) -> bool:
     """Return whether the mapping at a path has user-defined keys."""
-    kind: Kind | None = COMPOSE
+    kind: ValueType | None = COMPOSE
     for key in path:
         if kind is None:
             return True

@@ -8,7 +8,7 @@ import re
 from typing import Any, Final
 
 __all__ = [
-    "BadShort",
+    "ShortSyntaxError",
     "is_address",
     "is_windows_path",
     "parse_device",
@@ -25,7 +25,7 @@ _PROPAGATIONS: Final = ("rprivate", "private", "rshared", "shared", "rslave", "s
 _DRIVE = re.compile(r"[a-zA-Z]:")
 
 
-class BadShort(Exception):
+class ShortSyntaxError(Exception):
     """Invalid short syntax; the message says why."""
 
 
@@ -41,10 +41,12 @@ def is_address(text: str) -> bool:
 def _parse_port_range(text: str, what: str, spec: str) -> tuple[int, int]:
     match = _PORT_RANGE.fullmatch(text)
     if match is None:
-        raise BadShort(f"{spec!r} has no valid {what} port: {text!r}")
+        raise ShortSyntaxError(f"{spec!r} has no valid {what} port: {text!r}")
     first, last = int(match[1]), int(match[2] or match[1])
     if last > PORT_MAX or first > last:
-        raise BadShort(f"{spec!r} has no valid {what} port: {text!r} is not within 0 to {PORT_MAX}")
+        raise ShortSyntaxError(
+            f"{spec!r} has no valid {what} port: {text!r} is not within 0 to {PORT_MAX}"
+        )
     return first, last
 
 
@@ -60,19 +62,21 @@ def parse_ports(spec: str) -> list[dict[str, Any]]:
     address, _, published_text = rest.rpartition(":")
     target_text, _, protocol = target_text.partition("/")
     if not target_text:
-        raise BadShort(f"{spec!r} has no container port")
+        raise ShortSyntaxError(f"{spec!r} has no container port")
     protocol = (protocol or "tcp").lower()
     if protocol not in _PROTOCOLS:
-        raise BadShort(f"{spec!r} has the protocol {protocol!r}; valid are tcp, udp and sctp")
+        raise ShortSyntaxError(
+            f"{spec!r} has the protocol {protocol!r}; valid are tcp, udp and sctp"
+        )
     address = _bare_address(address, spec)
     first, last = _parse_port_range(target_text, "container", spec)
     if not first:
-        raise BadShort(f"{spec!r} has no valid container port: 0")
+        raise ShortSyntaxError(f"{spec!r} has no valid container port: 0")
     published_first = published_last = 0
     if published_text:
         published_first, published_last = _parse_port_range(published_text, "published", spec)
         if last != first and last - first != published_last - published_first:
-            raise BadShort(f"{spec!r} has ranges of different lengths")
+            raise ShortSyntaxError(f"{spec!r} has ranges of different lengths")
     ports = []
     for offset in range(last - first + 1):
         port: dict[str, Any] = {"mode": "ingress", "target": first + offset, "protocol": protocol}
@@ -92,9 +96,9 @@ def _bare_address(address: str, spec: str) -> str:
     is_bracketed = address.startswith("[") and address.endswith("]")
     bare = address[1:-1] if is_bracketed else address
     if not is_address(bare):
-        raise BadShort(f"{spec!r} has no valid address: {address!r}")
+        raise ShortSyntaxError(f"{spec!r} has no valid address: {address!r}")
     if ":" in bare and not is_bracketed:
-        raise BadShort(f"{spec!r} has an IPv6 address without brackets: write [{bare}]")
+        raise ShortSyntaxError(f"{spec!r} has an IPv6 address without brackets: write [{bare}]")
     return bare
 
 
@@ -105,14 +109,14 @@ def parse_volume(spec: str) -> dict[str, Any]:
         BadShort: It cannot be read.
     """
     if not spec:
-        raise BadShort("is an empty volume")
+        raise ShortSyntaxError("is an empty volume")
     if len(spec) <= 2:
         return {"type": "volume", "target": spec}
     sections = _split_at_colons(spec)
     if not all(sections):
-        raise BadShort(f"{spec!r} has an empty section between colons")
+        raise ShortSyntaxError(f"{spec!r} has an empty section between colons")
     if len(sections) > 3:
-        raise BadShort(f"{spec!r} has too many colons")
+        raise ShortSyntaxError(f"{spec!r} has too many colons")
     mount: dict[str, Any] = {}
     if len(sections) == 1:
         mount["target"] = sections[0]
@@ -174,7 +178,7 @@ def parse_device(spec: str) -> dict[str, Any]:
     """
     parts = spec.split(":")
     if len(parts) > 3:
-        raise BadShort(f"{spec!r} has too many colons: use the long syntax")
+        raise ShortSyntaxError(f"{spec!r} has too many colons: use the long syntax")
     target = parts[1] if len(parts) > 1 and parts[1] else parts[0]
     permissions = parts[2] if len(parts) > 2 else "rwm"
     return {"source": parts[0], "target": target, "permissions": permissions}
@@ -225,13 +229,13 @@ def split_command(line: str) -> list[str]:
                 has_word = False
             break
         elif character == "(" and not (word and word[-1] == "$"):
-            raise BadShort(f"{_truncate(line)!r} has an unquoted parenthesis")
+            raise ShortSyntaxError(f"{_truncate(line)!r} has an unquoted parenthesis")
         else:
             inside = {"`": "`", "(": ")", ")": ")"}.get(character, "")
             word.append(character)
             has_word = True
     if inside or is_escaped:
-        raise BadShort(
+        raise ShortSyntaxError(
             f"{_truncate(line)!r} has an unclosed quote or bracket, or ends with a backslash"
         )
     return [*words, "".join(word)] if has_word else words

@@ -27,7 +27,7 @@ from dray.model import (
 )
 from dray.units import format_bytes, format_cpus, format_duration
 
-__all__ = ["Change", "Effect", "ProjectDiff", "ServiceDiff", "diff_projects", "in_words"]
+__all__ = ["Change", "Effect", "ProjectDiff", "ServiceDiff", "compose_path_of", "diff_projects"]
 
 _SHOWN_LENGTH_MAX: Final = 60  # characters of a value in a change
 _CONTEXT_LENGTH: Final = 20  # characters before the first difference of long values
@@ -299,7 +299,7 @@ def _hide_content(change: Change) -> Change:
     return dataclasses.replace(change, before="old content", after="new content")
 
 
-def in_words(field: str) -> str:
+def compose_path_of(field: str) -> str:
     """Translate a service's model field path to its Compose path, by longest known prefix."""
     steps = field.split(".")
     for length in range(len(steps), 0, -1):
@@ -310,7 +310,7 @@ def in_words(field: str) -> str:
 
 
 def _diff_values(
-    old: Any, new: Any, field: str, words: Callable[[str], str] = in_words
+    old: Any, new: Any, field: str, words: Callable[[str], str] = compose_path_of
 ) -> Iterator[tuple[str, Change]]:
     """Yield the model field and the change of every value that differs below two values.
 

@@ -24,7 +24,7 @@ from dray.compose.checks.listeners import Listeners
 from dray.compose.checks.placeholders import placeholder_mistakes
 from dray.compose.checks.routes import clashes, route_problem
 from dray.compose.project.extensions.xdray import KEY, suggestion
-from dray.compose.treatment.lookup import findings
+from dray.compose.treatment.lookup import find_unapplied_keys
 from dray.model import (
     GLOBAL_KINDS,
     AffinityTarget,
@@ -40,9 +40,9 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.names import dns_label
-from dray.templates.swarm import Reach, has_placeholders, reach
+from dray.templates.swarm import ValueScope, has_placeholders, value_scope
 
-__all__ = ["Refusal", "contradictions", "not_carried_out"]
+__all__ = ["Refusal", "contradictions", "find_unsupported"]
 
 Config: TypeAlias = dict[str, object]
 
@@ -70,12 +70,12 @@ class Refusal(NamedTuple):
 # ---- what dray cannot carry out ------------------------------------------------------------------
 
 
-def not_carried_out(project: ProjectSpec) -> Iterator[Refusal]:
+def find_unsupported(project: ProjectSpec) -> Iterator[Refusal]:
     """Yield the settings of a project that this version of dray or Docker does not support.
 
     The loader finds the same in the file itself; this is for projects that come without one.
     """
-    for finding in findings(_as_compose_keys(project)):
+    for finding in find_unapplied_keys(_as_compose_keys(project)):
         if finding.is_refused:
             yield Refusal(finding.path, finding.message, finding.hint)
     for service in project.services:
@@ -389,7 +389,7 @@ def is_on_one_node(volume: VolumeSpec) -> bool:
     """Return whether a volume's data is on the node where it was made, and nowhere else."""
     is_shared = dict(volume.driver_opts).get("type", "") in ("nfs", "nfs4", "cifs")
     is_local = not volume.external and volume.driver in ("", "local") and not is_shared
-    return is_local and reach(volume.name) is Reach.SERVICE
+    return is_local and value_scope(volume.name) is ValueScope.SERVICE
 
 
 def _check_volume_capacity(service: ServiceSpec, local: Collection[str]) -> Iterator[Refusal]:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final
 
-from dray.compose.checks.engine import only_one
+from dray.compose.checks.engine import stop_first_reason
 from dray.model import ServiceModeKind, ServiceSpec
 
 __all__ = ["STEPS_MAX", "canary_problems"]
@@ -25,7 +25,7 @@ def canary_problems(service: ServiceSpec) -> Iterator[tuple[tuple[str, ...], str
         yield (key,), "only replicated services can be updated this way", "remove it"
     elif service.dray.singleton:
         yield (key,), "a singleton never runs two revisions at once", "remove one of them"
-    elif why := only_one(service):
+    elif why := stop_first_reason(service):
         yield (key,), f"two revisions cannot run side by side: {why}", "remove one of them"
     if len(canary.steps) > STEPS_MAX:
         yield (key, "steps"), f"has {len(canary.steps)} entries; the limit is {STEPS_MAX}", ""

@@ -33,7 +33,7 @@ from dray.model import (
 )
 from dray.templates.swarm import HOSTNAME_BYTES_MAX, has_placeholders
 
-__all__ = ["EngineProblem", "engine_problems", "only_one"]
+__all__ = ["EngineProblem", "engine_problems", "stop_first_reason"]
 
 
 def _word_set(text: str) -> frozenset[str]:
@@ -46,7 +46,7 @@ CPU_SHARES: Final = range(2, 262_145)
 CPU_PERIOD_US: Final = range(1_000, 1_000_001)
 CPU_QUOTA_US_MIN: Final = 1_000
 BLKIO_WEIGHT: Final = range(10, 1_001)
-CHECK_S_MIN: Final = 0.001
+HEALTHCHECK_DURATION_S_MIN: Final = 0.001
 
 CAPABILITIES: Final = _word_set(
     "ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF CHECKPOINT_RESTORE CHOWN "
@@ -137,7 +137,7 @@ def engine_problems(service: ServiceSpec) -> Iterator[EngineProblem]:
             yield EngineProblem(("volumes", mount.target), message, hint)
 
 
-def only_one(service: ServiceSpec) -> str:
+def stop_first_reason(service: ServiceSpec) -> str:
     """Return why two tasks of a service cannot run at once, forcing stop-first; or "".
 
     Both would need an exclusive resource. A host port counts even if another node has it free, so
@@ -337,7 +337,7 @@ def _check_healthcheck(check: Healthcheck | None) -> Iterator[EngineProblem]:
         return
     for key in ("interval", "timeout", "start_period", "start_interval"):
         time_s = getattr(check, f"{key}_s")
-        if time_s and time_s < CHECK_S_MIN:
+        if time_s and time_s < HEALTHCHECK_DURATION_S_MIN:
             yield EngineProblem(("healthcheck", key), f"{time_s:g} s; the minimum is 1 ms")
     if (check.retries or 0) < 0:
         yield EngineProblem(("healthcheck", "retries"), "is negative")

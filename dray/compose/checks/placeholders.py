@@ -23,10 +23,10 @@ from dray.model import (
 )
 from dray.names import ID_LENGTH
 from dray.templates.swarm import (
-    Mistake,
-    Mistakes,
     Path,
     Placeholders,
+    TemplateProblem,
+    TemplateProblems,
     fill_container,
     fill_content,
     fill_volume,
@@ -45,9 +45,9 @@ _COST_PER_FILE: Final = 4_096
 _File: TypeAlias = ConfigSpec | SecretSpec
 
 
-def placeholder_mistakes(project: ProjectSpec) -> Iterator[tuple[Path, Mistake]]:
+def placeholder_mistakes(project: ProjectSpec) -> Iterator[tuple[Path, TemplateProblem]]:
     """Yield the first placeholder error of each path in the project."""
-    mistakes: Mistakes = {}
+    mistakes: TemplateProblems = {}
     volumes = {volume.key: volume for volume in project.volumes}
     files: dict[tuple[str, str], _File] = {
         **{("configs", config.key): config for config in project.configs},
@@ -62,7 +62,7 @@ def placeholder_mistakes(project: ProjectSpec) -> Iterator[tuple[Path, Mistake]]
             mistakes |= _check_unflagged(service, mounted, templates)
             continue
         for values in _sample_tasks(project.name, service):
-            local: Mistakes = {}
+            local: TemplateProblems = {}
             filled = fill_container(container, values, local)
             _add_mistakes(mistakes, ("services", service.name), local)
             for volume in mounted:
@@ -78,7 +78,7 @@ def placeholder_mistakes(project: ProjectSpec) -> Iterator[tuple[Path, Mistake]]
     yield from mistakes.items()
 
 
-def _add_mistakes(mistakes: Mistakes, above: Path, local: Mistakes) -> None:
+def _add_mistakes(mistakes: TemplateProblems, above: Path, local: TemplateProblems) -> None:
     """Add errors below a path prefix, keeping the first error of each path."""
     for path, mistake in local.items():
         mistakes.setdefault((*above, *path), mistake)
@@ -105,7 +105,7 @@ def _is_file_template(entry: _File | None) -> bool:
 
 def _check_unflagged(
     service: ServiceSpec, mounted: Iterable[VolumeSpec], templates: Iterable[tuple[str, str]]
-) -> Mistakes:
+) -> TemplateProblems:
     """Report the templates that a service uses although its `placeholders` flag is unset.
 
     The loader sets that flag; other programs may forget it.
@@ -116,7 +116,7 @@ def _check_unflagged(
         if not volume.external and volume.driver in ("", "local") and has_placeholders(volume.name)
     ]
     return {
-        ("services", service.name, section): Mistake(
+        ("services", service.name, section): TemplateProblem(
             f"{key} is a template", "set `placeholders` of the container"
         )
         for section, key in (*named, *templates)
@@ -145,7 +145,7 @@ def _check_content(
     files: Mapping[tuple[str, str], _File],
     container: ContainerSpec,
     values: Placeholders,
-) -> Mistakes:
+) -> TemplateProblems:
     """Return the errors from expanding a config or secret for a task that mounts it."""
     known: dict[str, dict[str, bytes]] = {}
     mounts: dict[str, tuple[FileMount, ...]] = {
@@ -160,4 +160,4 @@ def _check_content(
             return {}  # its inputs are only in the cluster
         known[function] = {file.key: file.content for file in used}
     filled = fill_content(values, container, entry.content, known["secret"], known["config"])
-    return {(): filled} if isinstance(filled, Mistake) else {}
+    return {(): filled} if isinstance(filled, TemplateProblem) else {}

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from dray.compose.canonical.short_syntax import is_address
-from dray.compose.parse.tree import Keys, Map, Problems, dotted, mark_at
+from dray.compose.parse.tree import Keys, Map, Problems, format_key_path, mark_at
 from dray.compose.schema.structure import did_you_mean
 
 __all__ = ["check_entries", "check_project"]
@@ -226,7 +226,7 @@ class _ReferenceChecker:
         ]
         for where, target in targets:
             if target in taken:
-                other = dotted(taken[target][2:])
+                other = format_key_path(taken[target][2:])
                 self.refuse(where, f"{target} is already mounted by {other}")
             taken[target] = where
 

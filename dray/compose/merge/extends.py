@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from dray.compose.canonical.long_syntax import lengthen_service
-from dray.compose.merge.overlay import merge, merge_service, reset, unify_service
+from dray.compose.canonical.long_syntax import expand_service_syntax
+from dray.compose.merge.overlay import deduplicate_service_lists, merge, merge_service, reset
 from dray.compose.merge.paths import absolute, resolve_service_paths
-from dray.compose.parse.tree import Keys, Map, Refused, Unread, clone, length_of, size_of
+from dray.compose.parse.tree import Keys, Map, Refused, UnreadableFile, clone, length_of, size_of
 from dray.compose.schema.structure import did_you_mean, type_name
 from dray.compose.session import Session
 
@@ -119,7 +119,7 @@ class _ExtendsResolver:
             if path != source.path or not source.is_main:
                 try:
                     other = self._load_source(path, service, where)
-                except Unread:
+                except UnreadableFile:
                     return None
         if reference not in other.services:
             hint = did_you_mean(reference, other.services)
@@ -147,7 +147,7 @@ class _ExtendsResolver:
             root = document.root
             if not isinstance(root, Map):
                 session.problems.add((path, 1, 1), "", f"must be a mapping, not {type_name(root)}")
-                raise Unread
+                raise UnreadableFile
             if session.request.interpolate:
                 session.interpolate(root, self._environment)
                 is_partial |= session.problems.settle(root, is_other=True)
@@ -158,7 +158,7 @@ class _ExtendsResolver:
         services = tree.get("services")
         if not isinstance(services, Map):
             session.problems.add(mark, where, f"{path} has no services")
-            raise Unread
+            raise UnreadableFile
         source = Source(path, posixpath.dirname(path), services, resets, is_partial=is_partial)
         self._sources[path] = source
         return source
@@ -168,10 +168,10 @@ class _ExtendsResolver:
         if source.is_main or name in source.ready:
             return
         source.ready.add(name)
-        unify_service(service)
-        lengthen_service(self._session, service, name)
+        deduplicate_service_lists(service)
+        expand_service_syntax(self._session, service, name)
         self._prune_rejected(source, name, service)
-        unify_service(service)
+        deduplicate_service_lists(service)
         resolve_service_paths(self._session, service, name, source.folder)
         self._prune_rejected(source, name, service)
 

@@ -11,13 +11,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from dray.compose.canonical.long_syntax import fill_defaults, lengthen
+from dray.compose.canonical.long_syntax import expand_short_syntax, fill_defaults
 from dray.compose.checks.references import check_entries
 from dray.compose.merge.extends import Source, extend_services
 from dray.compose.merge.jobs import add_jobs, schedule_jobs
-from dray.compose.merge.overlay import merge, merge_entry, reset, unify
+from dray.compose.merge.overlay import deduplicate_lists, merge, merge_entry, reset
 from dray.compose.merge.paths import absolute, resolve_paths
-from dray.compose.parse.tree import Keys, Map, Mark, Refused, Seq, Unread
+from dray.compose.parse.tree import Keys, Map, Mark, Refused, Seq, UnreadableFile
 from dray.compose.parse.yaml_text import Document
 from dray.compose.schema.structure import check_section, check_structure, type_name
 from dray.compose.session import Session
@@ -109,13 +109,13 @@ def _merge_document(session: Session, tree: Map, file: _File) -> Map:
     problems.settle(root)
     tree = merge(tree, root, problems)
     problems.settle(tree)
-    unify(tree)
+    deduplicate_lists(tree)
     check_structure(tree, problems)
     problems.settle(tree)
     tree.drop("version")
-    lengthen(session, tree)
+    expand_short_syntax(session, tree)
     problems.settle(tree)
-    unify(tree)
+    deduplicate_lists(tree)
     return tree
 
 
@@ -136,7 +136,7 @@ def _include(session: Session, root: Map, file: _File) -> None:
         where: Keys = ("include", index)
         try:
             imported = _load_included(session, entry, file, mark, where)
-        except Unread:
+        except UnreadableFile:
             _mark_sections_incomplete(session)
             continue
         for section in _IMPORTED:
@@ -161,7 +161,7 @@ def _load_included(
     if not paths:
         if not session.problems.is_lost((*where, "path")):
             session.problems.add(mark, where, "names no file", "add `path:`")
-        raise Unread
+        raise UnreadableFile
     chain = (*scope.included, file.path)
     if paths[0] in chain:
         shown = " -> ".join([*chain[chain.index(paths[0]) :], paths[0]])

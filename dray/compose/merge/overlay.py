@@ -1,7 +1,7 @@
 """Merges one Compose tree over another, by the specification's override rules.
 
 Mappings merge by key, lists are concatenated and scalars are replaced; the tables below hold the
-exceptions. `unify` then removes list items that a later item overrides.
+exceptions. `deduplicate_lists` then removes list items that a later item overrides.
 """
 
 from __future__ import annotations
@@ -9,11 +9,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
-from dray.compose.canonical.short_syntax import BadShort, parse_volume
+from dray.compose.canonical.short_syntax import ShortSyntaxError, parse_volume
 from dray.compose.parse.scalars import scalar_text
 from dray.compose.parse.tree import Keys, Map, Mark, Problems, Seq, set_marks
 
-__all__ = ["merge", "merge_entry", "merge_service", "reset", "unify", "unify_service"]
+__all__ = [
+    "deduplicate_lists",
+    "deduplicate_service_lists",
+    "merge",
+    "merge_entry",
+    "merge_service",
+    "reset",
+]
 
 _Rule: TypeAlias = Callable[[Any, Any, Keys, Problems], Any]
 
@@ -235,7 +242,7 @@ def _by_target(item: Any) -> object:
         return item.get("target")
     try:
         return parse_volume(item)["target"] if isinstance(item, str) else None
-    except BadShort:
+    except ShortSyntaxError:
         return None
 
 
@@ -307,19 +314,19 @@ _NETWORK_OF_SERVICE_LISTS: Final = ("aliases", "link_local_ips")
 _NETWORK_LISTS: Final = (("labels",), ("ipam", "options"))
 
 
-def unify(tree: Map) -> None:
+def deduplicate_lists(tree: Map) -> None:
     """Deduplicate lists: a later item replaces an earlier one with the same key."""
     services = tree.get("services")
     for service in services.values() if isinstance(services, Map) else ():
         if isinstance(service, Map):
-            unify_service(service)
+            deduplicate_service_lists(service)
     networks = tree.get("networks")
     for network in networks.values() if isinstance(networks, Map) else ():
         for path in _NETWORK_LISTS:
             _deduplicate_at(network, path, _by_key)
 
 
-def unify_service(service: Map) -> None:
+def deduplicate_service_lists(service: Map) -> None:
     """Deduplicate the lists of one service."""
     for path, key in _SERVICE_LISTS.items():
         if path[0] in service:

@@ -6,7 +6,7 @@ import codecs
 import re
 from typing import Final
 
-__all__ = ["LINE_END", "NotText", "text_of"]
+__all__ = ["LINE_END", "DecodingError", "decode_text"]
 
 LINE_END: Final = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
 """The line endings that YAML parsers count."""
@@ -15,7 +15,7 @@ LINE_END: Final = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
 _BYTE_ORDER_MARKS: Final = ((codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
 
 
-class NotText(Exception):
+class DecodingError(Exception):
     """Bytes that cannot be decoded.
 
     Attributes:
@@ -30,7 +30,7 @@ class NotText(Exception):
         self.column = column
 
 
-def text_of(content: bytes) -> str:
+def decode_text(content: bytes) -> str:
     """Return the text of a file in UTF-8, or in UTF-16 with a byte-order mark.
 
     Raises:
@@ -45,4 +45,4 @@ def text_of(content: bytes) -> str:
         column = len(lines[-1].encode("utf-8", "replace")) + 1
         name = "UTF-8" if encoding == "utf-8" else "UTF-16"
         message = f"is not {name}: byte 0x{content[error.start]:02x}"
-        raise NotText(len(lines), column, message) from None
+        raise DecodingError(len(lines), column, message) from None

@@ -14,8 +14,8 @@ from collections.abc import MutableMapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from dray.compose.parse.decoding import NotText, text_of
-from dray.compose.parse.interpolate import BadTemplate, Lookup, MissingVariable, substitute
+from dray.compose.parse.decoding import DecodingError, decode_text
+from dray.compose.parse.interpolate import InterpolationError, Lookup, MissingVariable, substitute
 
 __all__ = ["ENV_BYTES_MAX", "BadEnvFile", "EnvReport", "parse_env", "parse_raw_env"]
 
@@ -110,8 +110,8 @@ def parse_raw_env(content: bytes, variables: MutableMapping[str, str], lookup: L
 
 def _text(content: bytes) -> str:
     try:
-        text = text_of(content)
-    except NotText as error:
+        text = decode_text(content)
+    except DecodingError as error:
         raise BadEnvFile(error.line, str(error)) from None
     if "\0" in text:
         line = len(_LINE_END.split(text.partition("\0")[0]))
@@ -218,7 +218,7 @@ class _Parser:
             expanded = substitute(value, self._find_variable, unset)
         except MissingVariable as error:
             raise self._error(f"required variable {error.name} is missing a value", at) from None
-        except BadTemplate as error:
+        except InterpolationError as error:
             message = f"the value of {key[:80]} {error.cause}; put it in single quotes to keep it"
             raise self._error(message, at) from None
         if unset:

@@ -14,7 +14,7 @@ from typing import Any, Final
 from dray.compose.parse.tree import Keys, Map, Mark, Problems, Seq
 
 __all__ = [
-    "BadTemplate",
+    "InterpolationError",
     "MissingVariable",
     "boolean_of",
     "float_of",
@@ -35,7 +35,7 @@ _FLOAT_LENGTH_MAX: Final = 64  # characters; no valid number is longer
 _OPERATOR = re.compile(r":?[-+?]")
 
 
-class BadTemplate(Exception):
+class InterpolationError(Exception):
     """Interpolation failed: the syntax is malformed, or a required variable is missing.
 
     Attributes:
@@ -53,7 +53,7 @@ class BadTemplate(Exception):
         self.cause = cause
 
 
-class MissingVariable(BadTemplate):
+class MissingVariable(InterpolationError):
     """A variable marked with `?` has no value."""
 
     def __init__(self, name: str, reason: str) -> None:
@@ -78,7 +78,7 @@ def substitute(template: str, lookup: Lookup, unset: set[str] | None = None, dep
     if "$" not in template:
         return template
     if depth > NESTING_MAX:
-        raise BadTemplate(f"nests variables more than {NESTING_MAX} levels deep")
+        raise InterpolationError(f"nests variables more than {NESTING_MAX} levels deep")
     parts: list[str] = []
     length = position = 0
     while (dollar := template.find("$", position)) >= 0:
@@ -87,7 +87,7 @@ def substitute(template: str, lookup: Lookup, unset: set[str] | None = None, dep
         parts.append(text)
         length += len(text)
         if length > RESULT_LENGTH_MAX:
-            raise BadTemplate(f"becomes longer than {RESULT_LENGTH_MAX:,} characters")
+            raise InterpolationError(f"becomes longer than {RESULT_LENGTH_MAX:,} characters")
     parts.append(template[position:])
     return "".join(parts)
 
@@ -114,7 +114,9 @@ def _expand_variable(
 def _expand_braced(
     template: str, start: int, lookup: Lookup, unset: set[str] | None, depth: int
 ) -> tuple[str, int]:
-    bad = BadTemplate("contains a malformed variable", "write $$ for a dollar sign", template)
+    bad = InterpolationError(
+        "contains a malformed variable", "write $$ for a dollar sign", template
+    )
     match = _NAME.match(template, start)
     if match is None:
         raise bad
@@ -261,7 +263,7 @@ class _Interpolator:
             unset: set[str] = set()
             try:
                 text = substitute(text, lambda name: self._lookup(name, mark, path), unset)
-            except BadTemplate as error:
+            except InterpolationError as error:
                 self._problems.add(mark, path, error.message, error.hint)
                 return text
             for name in unset:

@@ -21,15 +21,15 @@ __all__ = [
     "Problems",
     "Refused",
     "Seq",
-    "Unread",
+    "UnreadableFile",
     "clone",
-    "dotted",
-    "in_order",
+    "format_key_path",
     "length_of",
     "mark_at",
     "plain",
     "set_marks",
     "size_of",
+    "sort_problems",
 ]
 
 Mark: TypeAlias = tuple[str, int, int]
@@ -145,7 +145,7 @@ class Problems:
             Refused: There are too many now.
         """
         where = Position(*mark) if mark else None
-        text = path if isinstance(path, str) else dotted(self._original_path(path))
+        text = path if isinstance(path, str) else format_key_path(self._original_path(path))
         # A value repeated by an alias or `extends` is reported once.
         self._found.setdefault((where or text, message), Problem(where, text, message, hint))
         if node is None and not isinstance(path, str):
@@ -157,7 +157,7 @@ class Problems:
             raise Refused
 
     @property
-    def unsettled(self) -> int:
+    def unpruned_count(self) -> int:
         """The number of rejected values that `settle` has not pruned yet."""
         return len(self._unpruned)
 
@@ -231,11 +231,13 @@ class Problems:
             original = (*original, part)
         return original
 
-    def add_later(self, found: Iterable[Problem]) -> None:
+    def add_after_pruning(self, found: Iterable[Problem]) -> None:
         """Add problems found in a pruned tree, except those that follow from a rejection."""
-        gaps = {dotted(path): indexes for path, indexes in self._gaps.items()}
-        holders = {dotted(path[:end]) for path in self._rejected for end in range(3, len(path))}
-        refused = {dotted(path) for path in self._rejected}
+        gaps = {format_key_path(path): indexes for path, indexes in self._gaps.items()}
+        holders = {
+            format_key_path(path[:end]) for path in self._rejected for end in range(3, len(path))
+        }
+        refused = {format_key_path(path) for path in self._rejected}
         for problem in found:
             path = _with_original_indexes(problem.path, gaps)
             starts = {path[: match.start()] for match in _STEP.finditer(path)}
@@ -246,18 +248,18 @@ class Problems:
 
     def sorted(self) -> tuple[Problem, ...]:
         """Return them by position; those without one first, and a last one if loading ended."""
-        return in_order(self._found.values(), is_full=self._is_full)
+        return sort_problems(self._found.values(), is_full=self._is_full)
 
 
 class Refused(Exception):
     """Aborts loading; the problems are in `Problems`. Caught where loading starts."""
 
 
-class Unread(Refused):
+class UnreadableFile(Refused):
     """A file cannot be read; the reason is in `Problems`."""
 
 
-def in_order(found: Iterable[Problem], *, is_full: bool = False) -> tuple[Problem, ...]:
+def sort_problems(found: Iterable[Problem], *, is_full: bool = False) -> tuple[Problem, ...]:
     """Return problems by position, `PROBLEMS_MAX` at most, and a last one if there may be more."""
     problems = sorted(found, key=_sort_key)
     if is_full or len(problems) > PROBLEMS_MAX:
@@ -307,7 +309,7 @@ def _sort_key(problem: Problem) -> tuple[bool, str, int, int, str]:
     return (True, place.file, place.line, place.column, problem.path)
 
 
-def dotted(path: Keys) -> str:
+def format_key_path(path: Keys) -> str:
     """Format a key path: services.web.ports[0]."""
     text = ""
     for part in path:

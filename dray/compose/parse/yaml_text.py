@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import yaml
 
-from dray.compose.parse.decoding import LINE_END, NotText, text_of
+from dray.compose.parse.decoding import LINE_END, DecodingError, decode_text
 from dray.compose.parse.scalars import resolve, resolve_tagged
 from dray.compose.parse.tree import Keys, Map, Mark, Problems, Refused, Seq, clone
 
@@ -100,8 +100,8 @@ def read_documents(path: str, content: bytes, problems: Problems, budget: Budget
 
 def _decode(path: str, content: bytes, problems: Problems) -> str:
     try:
-        return text_of(content)
-    except NotText as error:
+        return decode_text(content)
+    except DecodingError as error:
         place = (path, error.line, error.column)
         problems.add(place, "", str(error), "save the file as UTF-8")
         raise Refused from None

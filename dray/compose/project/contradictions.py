@@ -7,7 +7,7 @@ from typing import Final
 
 from dray.compose.checks.acceptance import contradictions
 from dray.compose.project.extensions.ingress import route_places
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.compose.schema.xdray_keys import KEY
 from dray.model import ProjectSpec
 from dray.names import pre_start_name
@@ -20,7 +20,7 @@ CONTENTS_MAX: Final = 1_000  # configs and secrets
 SERVICES_MAX: Final = 10_000
 
 
-def check_project(root: Place, project: ProjectSpec) -> None:
+def check_project(root: ConfigCursor, project: ProjectSpec) -> None:
     """Record every contradiction within and between the services, with its position.
 
     A problem that a `pre_start` step inherits from its service is reported only for the service.
@@ -65,7 +65,7 @@ def check_project(root: Place, project: ProjectSpec) -> None:
         note(refusal.message, refusal.hint)
 
 
-def _check_limits(root: Place, project: ProjectSpec) -> None:
+def _check_limits(root: ConfigCursor, project: ProjectSpec) -> None:
     if len(project.services) > SERVICES_MAX:
         message = f"there are {len(project.services):,}; the limit is {SERVICES_MAX:,}"
         root.at("services").fault(message, "split the project")

@@ -7,26 +7,26 @@ from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Final
 
-from dray.compose.checks.engine import engine_problems, only_one
+from dray.compose.checks.engine import engine_problems, stop_first_reason
 from dray.compose.project.containers.container import default_image
 from dray.compose.project.containers.placeholders import with_placeholders
 from dray.compose.project.contradictions import check_project
 from dray.compose.project.extensions import xdray
 from dray.compose.project.files import config, is_left_out, secret, volume
 from dray.compose.project.networks import network
-from dray.compose.project.reader import CanonicalView, Path, Place, Sheet
+from dray.compose.project.reader import CanonicalView, ConfigCursor, ConversionState, Path
 from dray.compose.project.result import Projected
+from dray.compose.project.rewrites.container_references import rewrite_references
 from dray.compose.project.rewrites.job_volumes import with_job_volumes
-from dray.compose.project.rewrites.pre_start import with_jobs
-from dray.compose.project.rewrites.replica_volumes import with_own_volumes
-from dray.compose.project.rewrites.rewriting import rewritten
-from dray.compose.project.service import awaited_ends, service_spec
+from dray.compose.project.rewrites.pre_start import with_pre_start_jobs
+from dray.compose.project.rewrites.replica_volumes import with_per_replica_volumes
+from dray.compose.project.service import find_awaited_jobs, service_spec
 from dray.compose.treatment.lookup import (
     AVAILABLE,
     Executor,
     Finding,
     Treatment,
-    findings,
+    find_unapplied_keys,
     row_of,
     unknown,
 )
@@ -85,20 +85,20 @@ def to_project(
             enables.
         is_stack: A service that no active profile enables has a `deploy:`.
     """
-    rewrite = rewritten(canonical.config)
+    rewrite = rewrite_references(canonical.config)
     canonical = _Rewritten(canonical, rewrite.config)
     # Unknown keys below x-dray get better messages from its own reader.
     all_findings = [
         finding
-        for finding in findings(canonical.config, available)
+        for finding in find_unapplied_keys(canonical.config, available)
         if not (finding.is_unknown and xdray.KEY in finding.path)
     ]
     refused = [finding for finding in all_findings if finding.is_refused]
     dropped = [finding for finding in refused if allow_ignored and not finding.row.is_vital]
-    sheet = Sheet(canonical, frozenset(finding.path for finding in dropped))
+    sheet = ConversionState(canonical, frozenset(finding.path for finding in dropped))
     sheet.ignored += [sheet.finding(*each) for each in rewrite.ignored]
     sheet.faults += [sheet.finding(*each) for each in rewrite.refused]
-    project, builds = _project(Place(sheet, rewrite.config), awaited, is_stack=is_stack)
+    project, builds = _project(ConfigCursor(sheet, rewrite.config), awaited, is_stack=is_stack)
     refused += _find_unread(sheet, refused)
     meaningless = [finding for finding in all_findings if not finding.is_refused]
     kept = [
@@ -139,14 +139,14 @@ def _merge_duplicates(notes: Iterable[Problem]) -> Iterable[Problem]:
         yield replace(first, hint=f"also {shown}") if paths else first
 
 
-def _dropped_warnings(sheet: Sheet, dropped: list[Finding]) -> list[Problem]:
+def _dropped_warnings(sheet: ConversionState, dropped: list[Finding]) -> list[Problem]:
     return [sheet.finding(finding.path, finding.ignored_message) for finding in dropped]
 
 
-def _forced_stop_first_warnings(sheet: Sheet, project: ProjectSpec) -> Iterator[Problem]:
+def _forced_stop_first_warnings(sheet: ConversionState, project: ProjectSpec) -> Iterator[Problem]:
     """Yield each `order: start-first` of a service whose old task has to stop first."""
     for service in project.services:
-        why = only_one(service)
+        why = stop_first_reason(service)
         orders = {"update_config": service.update.order, "rollback_config": service.rollback.order}
         for key, order in orders.items():
             if why and order is UpdateOrder.START_FIRST:
@@ -154,14 +154,16 @@ def _forced_stop_first_warnings(sheet: Sheet, project: ProjectSpec) -> Iterator[
                 yield sheet.finding(path, f"the old task stops first: {why}")
 
 
-def _data_risk_warnings(sheet: Sheet, project: ProjectSpec) -> Iterator[Problem]:
+def _data_risk_warnings(sheet: ConversionState, project: ProjectSpec) -> Iterator[Problem]:
     """Yield the settings with which an update can lose or corrupt the data in a volume."""
     for service in project.services:
         mounts = service.task.container.mounts
         written = [
             mount for mount in mounts if mount.kind is MountKind.VOLUME and not mount.read_only
         ]
-        overlaps = service.update.order is UpdateOrder.START_FIRST and not only_one(service)
+        overlaps = service.update.order is UpdateOrder.START_FIRST and not stop_first_reason(
+            service
+        )
         if any(not mount.source for mount in written) and (overlaps or project.name == NO_STACK):
             message = (
                 "an anonymous volume is deleted when its task is replaced; name it to keep it"
@@ -175,12 +177,12 @@ def _data_risk_warnings(sheet: Sheet, project: ProjectSpec) -> Iterator[Problem]
             yield sheet.finding(path, message)
 
 
-def _is_already_reported(sheet: Sheet, finding: Finding) -> bool:
+def _is_already_reported(sheet: ConversionState, finding: Finding) -> bool:
     """Return whether an unknown key already has a more specific error."""
     return finding.is_unknown and sheet.is_noted(finding.path)
 
 
-def _problems(sheet: Sheet, items: Iterable[Finding]) -> tuple[Problem, ...]:
+def _problems(sheet: ConversionState, items: Iterable[Finding]) -> tuple[Problem, ...]:
     return _sort_problems(
         sheet.finding(finding.path, finding.message, finding.hint) for finding in items
     )
@@ -199,7 +201,7 @@ def _sort_problems(problems: Iterable[Problem]) -> tuple[Problem, ...]:
     return (*ordered[:FINDINGS_MAX], rest)
 
 
-def _find_unread(sheet: Sheet, refused: list[Finding]) -> list[Finding]:
+def _find_unread(sheet: ConversionState, refused: list[Finding]) -> list[Finding]:
     """Return supported keys that the conversion never read, so that none is silently dropped."""
     above = {finding.path for finding in refused}
     left: list[Finding] = []
@@ -212,25 +214,25 @@ def _find_unread(sheet: Sheet, refused: list[Finding]) -> list[Finding]:
 
 
 def _project(
-    root: Place, awaited_off: frozenset[str], *, is_stack: bool
+    root: ConfigCursor, awaited_off: frozenset[str], *, is_stack: bool
 ) -> tuple[ProjectSpec, tuple[Build, ...]]:
     name = _name(root.at("name"))
     root.at("include").mark()
     raw_name = root.at("name").text() or name
     extensions = xdray.project_extensions(root.at(xdray.KEY))
     services = root.at("services").entries()
-    awaited = awaited_ends(services, awaited_off)
+    awaited = find_awaited_jobs(services, awaited_off)
     is_stack = is_stack or any(place.at("deploy").is_given for _, place in services)
     in_file = [
         service_spec(place, raw_name, is_stack=is_stack, awaited_by=awaited.get(key, ""))
         for key, place in services
     ]
     with_hooks = [
-        with_jobs(place, spec) for (_, place), spec in zip(services, in_file, strict=True)
+        with_pre_start_jobs(place, spec) for (_, place), spec in zip(services, in_file, strict=True)
     ]
     used = _used_sources(root, in_file)
 
-    def given(section: str) -> list[tuple[str, Place]]:
+    def given(section: str) -> list[tuple[str, ConfigCursor]]:
         listed = root.at(section).entries()
         return [each for each in listed if each[0] in used or not is_left_out(each[1])]
 
@@ -245,7 +247,7 @@ def _project(
         gang=extensions.gang,
         labels=extensions.labels,
     )
-    project = with_placeholders(with_job_volumes(with_own_volumes(project)))
+    project = with_placeholders(with_job_volumes(with_per_replica_volumes(project)))
     check_project(root, project)
     names = {service.name for service in in_file}  # others are made of hooks
     for service in project.services:
@@ -255,7 +257,7 @@ def _project(
     return project, tuple(build for build in builds if build is not None)
 
 
-def _used_sources(root: Place, services: Iterable[ServiceSpec]) -> frozenset[str]:
+def _used_sources(root: ConfigCursor, services: Iterable[ServiceSpec]) -> frozenset[str]:
     """Return the keys of the configs and secrets that services, their builds or routes name."""
     sources = {
         each.source
@@ -268,7 +270,7 @@ def _used_sources(root: Place, services: Iterable[ServiceSpec]) -> frozenset[str
     return frozenset(sources)
 
 
-def _check_engine(service: Place, spec: ServiceSpec) -> None:
+def _check_engine(service: ConfigCursor, spec: ServiceSpec) -> None:
     """Record what Docker would reject, with its position, unless it already has an error."""
     for path, message, hint in engine_problems(spec):
         place = _find_mount(service, path[1]) if path[0] == "volumes" else service.at(*path)
@@ -278,14 +280,14 @@ def _check_engine(service: Place, spec: ServiceSpec) -> None:
             place.fault(message, hint)
 
 
-def _find_mount(service: Place, target: str) -> Place:
+def _find_mount(service: ConfigCursor, target: str) -> ConfigCursor:
     """Return the place of what is mounted on a target."""
     short = [each for each in service.at("tmpfs").items() if each.text().split(":")[0] == target]
     long = [each for each in service.at("volumes").items() if each.at("target").text() == target]
     return next(iter((*short, *long)), service.at("volumes"))
 
 
-def _name(place: Place) -> str:
+def _name(place: ConfigCursor) -> str:
     """Return the project's name; one that the cluster does not take is a fault."""
     text = place.text()
     try:
@@ -295,7 +297,7 @@ def _name(place: Place) -> str:
         return dns_label(text) or _PLACEHOLDER_NAME
 
 
-def _build(service: Place, project: str) -> Build | None:
+def _build(service: ConfigCursor, project: str) -> Build | None:
     place = service.at("build")
     if not place.is_given:
         return None

@@ -6,7 +6,7 @@ import re
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
@@ -80,7 +80,7 @@ _MISSPELT: Final = {  # common misspellings of prefixes, and their corrections
 
 
 def mode(
-    service: Place,
+    service: ConfigCursor,
     *,
     is_scheduled: bool = False,
     awaited_by: str = "",
@@ -120,22 +120,22 @@ def mode(
     return ServiceMode(kind, replicas=1 if replicas is None else replicas)
 
 
-def _replicas_place(service: Place) -> Place:
+def _replicas_place(service: ConfigCursor) -> ConfigCursor:
     newer = service.at("deploy", "replicas")
     return newer if newer.is_given else service.at("scale")
 
 
-def _parse_replicas(service: Place) -> int | None:
-    service.at("scale").maybe_whole()
+def _parse_replicas(service: ConfigCursor) -> int | None:
+    service.at("scale").maybe_integer()
     place = _replicas_place(service)
-    replicas = place.maybe_whole()
+    replicas = place.maybe_integer()
     if replicas is not None and not 0 <= replicas <= REPLICAS_MAX:
         place.fault(f"{replicas} is not a number of replicas", f"write 0 to {REPLICAS_MAX}")
         return 1
     return replicas
 
 
-def endpoint_mode(place: Place) -> EndpointMode:
+def endpoint_mode(place: ConfigCursor) -> EndpointMode:
     """Return the endpoint mode: a virtual IP or DNS round-robin."""
     text = place.text()
     if text not in _ENDPOINT_MODES:
@@ -146,7 +146,7 @@ def endpoint_mode(place: Place) -> EndpointMode:
 # ---- where --------------------------------------------------------------------------------------
 
 
-def placement(service: Place) -> Placement:
+def placement(service: ConfigCursor) -> Placement:
     """Return a service's placement constraints and preferences."""
     place = service.at("deploy", "placement")
     constraints = [_parse_constraint(item) for item in place.at("constraints").items()]
@@ -162,7 +162,7 @@ def placement(service: Place) -> Placement:
     )
 
 
-def _parse_constraint(place: Place) -> PlacementConstraint | None:
+def _parse_constraint(place: ConfigCursor) -> PlacementConstraint | None:
     text = place.text()
     match = _CONSTRAINT.fullmatch(text.strip())
     if match is None:
@@ -182,7 +182,7 @@ def _parse_constraint(place: Place) -> PlacementConstraint | None:
     return PlacementConstraint(name, operator, value)
 
 
-def _parse_attribute(place: Place, key: str) -> str:
+def _parse_attribute(place: ConfigCursor, key: str) -> str:
     """Return the attribute that a key names; empty after noting that there is none."""
     name = attribute_name(key)
     if not name:
@@ -200,7 +200,7 @@ def _attribute_hint(key: str) -> str:
     return f"available are {NODE_LABELS}…, {ENGINE_LABELS}…, {', '.join(NODE_ATTRIBUTES)}…"
 
 
-def _parse_spread(place: Place) -> str:
+def _parse_spread(place: ConfigCursor) -> str:
     return _parse_attribute(place, place.text())
 
 
@@ -208,7 +208,7 @@ def _parse_spread(place: Place) -> str:
 
 
 def restart(
-    service: Place,
+    service: ConfigCursor,
     *,
     is_job: bool,
     is_stack: bool,
@@ -249,7 +249,7 @@ def restart(
     return policy
 
 
-def _parse_condition(place: Place, default: RestartCondition) -> RestartCondition:
+def _parse_condition(place: ConfigCursor, default: RestartCondition) -> RestartCondition:
     text = place.text()
     if not text:
         return default
@@ -258,15 +258,15 @@ def _parse_condition(place: Place, default: RestartCondition) -> RestartConditio
     return _CONDITIONS.get(text, default)
 
 
-def _parse_max_attempts(place: Place) -> int | None:
-    attempts = place.maybe_whole()
+def _parse_max_attempts(place: ConfigCursor) -> int | None:
+    attempts = place.maybe_integer()
     if attempts is not None and attempts < 0:
         place.fault(f"{attempts} is not a number of attempts")
         return None
     return attempts
 
 
-def _legacy_restart(place: Place) -> RestartPolicy | None:
+def _legacy_restart(place: ConfigCursor) -> RestartPolicy | None:
     text = "no" if place.value is False else place.text()
     if not text:
         place.mark()
@@ -283,7 +283,7 @@ def _legacy_restart(place: Place) -> RestartPolicy | None:
     return RestartPolicy(condition, attempts_max=int(count) if colon else None)
 
 
-def update(place: Place, *, is_rollback: bool = False) -> UpdatePolicy:
+def update(place: ConfigCursor, *, is_rollback: bool = False) -> UpdatePolicy:
     """Return `update_config` or `rollback_config` with Swarm's defaults."""
     default = UpdatePolicy()
     if not place.value:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from dray.compose.project.networks import is_external
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.model import ConfigSpec, SecretSpec, VolumeSpec
 
 __all__ = ["FILE_BYTES_MAX", "config", "is_left_out", "secret", "volume"]
@@ -14,7 +14,7 @@ FILE_BYTES_MAX: Final = 500_000  # of a config or secret: what a cluster takes
 _SOURCES: Final = ("file", "environment", "content")
 
 
-def volume(key: str, place: Place, project: str) -> VolumeSpec:
+def volume(key: str, place: ConfigCursor, project: str) -> VolumeSpec:
     """Return one named volume of the project."""
     return VolumeSpec(
         key=key,
@@ -26,7 +26,7 @@ def volume(key: str, place: Place, project: str) -> VolumeSpec:
     )
 
 
-def is_left_out(place: Place) -> bool:
+def is_left_out(place: ConfigCursor) -> bool:
     """Return whether an unused config or secret has no content, and record a warning if so.
 
     Its service may be in an inactive profile, whose files need not exist.
@@ -40,7 +40,7 @@ def is_left_out(place: Place) -> bool:
     return True
 
 
-def config(key: str, place: Place, project: str) -> ConfigSpec:
+def config(key: str, place: ConfigCursor, project: str) -> ConfigSpec:
     """Return one config of the project with its content."""
     return ConfigSpec(
         key=key,
@@ -52,7 +52,7 @@ def config(key: str, place: Place, project: str) -> ConfigSpec:
     )
 
 
-def secret(key: str, place: Place, project: str) -> SecretSpec:
+def secret(key: str, place: ConfigCursor, project: str) -> SecretSpec:
     """Return one secret of the project with its content."""
     return SecretSpec(
         key=key,
@@ -66,7 +66,7 @@ def secret(key: str, place: Place, project: str) -> SecretSpec:
     )
 
 
-def _content(what: str, place: Place) -> bytes:
+def _content(what: str, place: ConfigCursor) -> bytes:
     """Return the content that the loader has read; what it could not read is a fault."""
     sources = [key for key in _SOURCES if place.at(key).is_given]
     for key in _SOURCES:
@@ -85,11 +85,11 @@ def _content(what: str, place: Place) -> bytes:
     return content
 
 
-def _inline_content(place: Place) -> bytes | None:
+def _inline_content(place: ConfigCursor) -> bytes | None:
     return place.text().encode() if place.is_given else None
 
 
-def _describe_missing(place: Place, sources: list[str]) -> tuple[str, str]:
+def _describe_missing(place: ConfigCursor, sources: list[str]) -> tuple[str, str]:
     if not sources:
         return "has no content", "add file:, environment: or content:, or external: true"
     named = place.at(sources[0]).text()
@@ -98,7 +98,7 @@ def _describe_missing(place: Place, sources: list[str]) -> tuple[str, str]:
     return f"there is no file {named}", "create it, or name another one"
 
 
-def _template_driver(place: Place) -> str:
+def _template_driver(place: ConfigCursor) -> str:
     text = place.text()
     if text not in ("", "golang"):
         place.fault(f"{text!r} is not a template driver", "write golang")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     IpamPool,
     Link,
@@ -32,14 +32,14 @@ _PROTOCOLS: Final = {
 }
 
 
-def attachments(service: Place) -> tuple[NetworkAttachment, ...]:
+def attachments(service: ConfigCursor) -> tuple[NetworkAttachment, ...]:
     """Return the networks of a service, sorted by name."""
     return tuple(
         _convert_attachment(name, place) for name, place in service.at("networks").entries()
     )
 
 
-def _convert_attachment(name: str, place: Place) -> NetworkAttachment:
+def _convert_attachment(name: str, place: ConfigCursor) -> NetworkAttachment:
     if not place.value:  # most attachments say no more than the name
         return NetworkAttachment(name)
     return NetworkAttachment(
@@ -56,7 +56,7 @@ def _convert_attachment(name: str, place: Place) -> NetworkAttachment:
     )
 
 
-def _int32(place: Place) -> int:
+def _int32(place: ConfigCursor) -> int:
     value = place.whole()
     if not -(2**31) <= value < 2**31:
         place.fault(f"{value} is outside -2^31 to 2^31-1")
@@ -64,7 +64,7 @@ def _int32(place: Place) -> int:
     return value
 
 
-def network_mode(service: Place) -> tuple[NetworkMode, str]:
+def network_mode(service: ConfigCursor) -> tuple[NetworkMode, str]:
     """Return a service's network mode, and the service or container that it shares with."""
     place = service.at("network_mode")
     text = place.text()
@@ -81,13 +81,13 @@ def network_mode(service: Place) -> tuple[NetworkMode, str]:
     return NetworkMode.CLUSTER, ""
 
 
-def links(place: Place) -> tuple[Link, ...]:
+def links(place: ConfigCursor) -> tuple[Link, ...]:
     """Return `links`: `service` or `service:alias`."""
     pairs = (text.partition(":") for text in place.texts())
     return tuple(Link(service, alias or service) for service, _, alias in pairs)
 
 
-def ports(service: Place) -> tuple[PublishedPort, ...]:
+def ports(service: ConfigCursor) -> tuple[PublishedPort, ...]:
     """Return the published ports in the file's order; none with `network_mode: host` or `none`."""
     if service.at("ports").value and (why := _UNPUBLISHED.get(service.at("network_mode").text())):
         service.at("ports").ignore(why)
@@ -96,7 +96,7 @@ def ports(service: Place) -> tuple[PublishedPort, ...]:
     return tuple(port for port in parsed if port is not None)
 
 
-def _convert_port(place: Place) -> PublishedPort | None:
+def _convert_port(place: ConfigCursor) -> PublishedPort | None:
     mode = _MODES.get(place.at("mode").text())
     if mode is None:
         text = place.at("mode").text()
@@ -122,7 +122,7 @@ def _convert_port(place: Place) -> PublishedPort | None:
     )
 
 
-def _parse_published_range(place: Place) -> tuple[int, int]:
+def _parse_published_range(place: ConfigCursor) -> tuple[int, int]:
     """Parse `8080` or `8000-8010` into first and last port; 0 where absent."""
     raw = place.text()
     if not raw:
@@ -142,7 +142,7 @@ def _parse_published_range(place: Place) -> tuple[int, int]:
     return first, last if last > first else 0
 
 
-def network(key: str, place: Place, project: str) -> NetworkSpec:
+def network(key: str, place: ConfigCursor, project: str) -> NetworkSpec:
     """Return one network of the project."""
     ipam = place.at("ipam")
     return NetworkSpec(
@@ -161,7 +161,7 @@ def network(key: str, place: Place, project: str) -> NetworkSpec:
     )
 
 
-def is_external(place: Place) -> bool:
+def is_external(place: ConfigCursor) -> bool:
     """Return whether something is made outside the project: `external: true` or a mapping."""
     external = place.at("external")
     if isinstance(external.value, dict):
@@ -170,7 +170,7 @@ def is_external(place: Place) -> bool:
     return external.flag()
 
 
-def _convert_ipam_pool(place: Place) -> IpamPool:
+def _convert_ipam_pool(place: ConfigCursor) -> IpamPool:
     return IpamPool(
         subnet=place.at("subnet").text(),
         ip_range=place.at("ip_range").text(),

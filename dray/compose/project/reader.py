@@ -1,9 +1,9 @@
 """Provides typed access to a canonical config, and tracks which values were never read.
 
-A `Place` is a cursor: a value with its key path. Reading it marks the path as read in the `Sheet`,
-the state that all cursors of one conversion share, where errors are also recorded with their
-positions. `Sheet.unread` finds values that the conversion never read and would have silently
-dropped.
+A `ConfigCursor` is a cursor: a value with its key path. Reading it marks the path as read in the
+`ConversionState`, the state that all cursors of one conversion share, where errors are also
+recorded with their positions. `ConversionState.unread` finds values that the conversion never read
+and would have silently dropped.
 """
 
 from __future__ import annotations
@@ -17,7 +17,15 @@ from dray.errors import DrayError
 from dray.model import StringMap, string_map
 from dray.units import parse_bytes, parse_cpus, parse_duration
 
-__all__ = ["PROBLEMS_MAX", "CanonicalView", "Path", "Place", "Sheet", "Step", "shown_path"]
+__all__ = [
+    "PROBLEMS_MAX",
+    "CanonicalView",
+    "ConfigCursor",
+    "ConversionState",
+    "Path",
+    "Step",
+    "format_path",
+]
 
 Step: TypeAlias = "str | int"
 Path: TypeAlias = tuple[Step, ...]
@@ -53,7 +61,7 @@ class CanonicalView(Protocol):
         ...
 
 
-def shown_path(path: Path) -> str:
+def format_path(path: Path) -> str:
     """Format a key path: `services.web.ports[0]`."""
     text = ""
     for step in path:
@@ -65,7 +73,7 @@ def shown_path(path: Path) -> str:
 
 
 @dataclass(slots=True)
-class Sheet:
+class ConversionState:
     """The state of one conversion: the paths that were read, and the errors and warnings.
 
     Attributes:
@@ -91,7 +99,7 @@ class Sheet:
 
     def finding(self, path: Path, message: str, hint: str = "") -> Problem:
         """Return a problem with the position of a path."""
-        return Problem(self.view.where(path), shown_path(path), message, hint)
+        return Problem(self.view.where(path), format_path(path), message, hint)
 
     @property
     def is_full(self) -> bool:
@@ -125,7 +133,7 @@ class Sheet:
             yield path
 
 
-class Place:
+class ConfigCursor:
     """A cursor at one key path of the config; its value is None when absent or null.
 
     One is created for every possible key, so it is small and builds its path on demand.
@@ -134,7 +142,11 @@ class Place:
     __slots__ = ("_above", "_step", "sheet", "value")
 
     def __init__(
-        self, sheet: Sheet, value: object, above: Place | None = None, step: Step = ""
+        self,
+        sheet: ConversionState,
+        value: object,
+        above: ConfigCursor | None = None,
+        step: Step = "",
     ) -> None:
         """Create the root cursor, or the cursor at a key or index of a parent."""
         self.sheet = sheet
@@ -157,12 +169,14 @@ class Place:
         """The key of this place."""
         return str(self._step)
 
-    def at(self, *steps: str) -> Place:
+    def at(self, *steps: str) -> ConfigCursor:
         """Return the place below by keys; absent ones have the value None."""
         place, sheet = self, self.sheet
         for step in steps:
             value = place.value
-            place = Place(sheet, value.get(step) if isinstance(value, dict) else None, place, step)
+            place = ConfigCursor(
+                sheet, value.get(step) if isinstance(value, dict) else None, place, step
+            )
         if sheet.dropped and place.value is not None and sheet.is_dropped(place.path):
             place.value = None
         return place
@@ -171,10 +185,10 @@ class Place:
         """Return whether one of the keys is there: most services have few of the many."""
         return isinstance(self.value, dict) and not keys.isdisjoint(self.value)
 
-    def read_as(self, value: object) -> Place:
+    def read_as(self, value: object) -> ConfigCursor:
         """Mark this as read, and return a cursor at the same path with another value."""
         self.mark()
-        return Place(self.sheet, value, self._above, self._step)
+        return ConfigCursor(self.sheet, value, self._above, self._step)
 
     @property
     def is_given(self) -> bool:
@@ -203,12 +217,12 @@ class Place:
 
     # ---- containers ----------------------------------------------------------------------------
 
-    def entries(self) -> list[tuple[str, Place]]:
+    def entries(self) -> list[tuple[str, ConfigCursor]]:
         """Return the entries of a mapping, sorted by key."""
         value = self.value
         if isinstance(value, dict):
             children = [
-                (str(key), Place(self.sheet, value[key], self, str(key)))
+                (str(key), ConfigCursor(self.sheet, value[key], self, str(key)))
                 for key in sorted(value, key=str)
             ]
             dropped = self.sheet.dropped
@@ -221,11 +235,13 @@ class Place:
             self.fault("must be a mapping")
         return []
 
-    def items(self) -> list[Place]:
+    def items(self) -> list[ConfigCursor]:
         """Return the items of a list, in order."""
         value = self.value
         if isinstance(value, list):
-            children = [Place(self.sheet, item, self, index) for index, item in enumerate(value)]
+            children = [
+                ConfigCursor(self.sheet, item, self, index) for index, item in enumerate(value)
+            ]
             dropped = self.sheet.dropped
             return (
                 [child for child in children if child.path not in dropped] if dropped else children
@@ -264,9 +280,9 @@ class Place:
 
     def whole(self, default: int = 0) -> int:
         """Return an integer."""
-        return default if (value := self.maybe_whole()) is None else value
+        return default if (value := self.maybe_integer()) is None else value
 
-    def maybe_whole(self) -> int | None:
+    def maybe_integer(self) -> int | None:
         """Return an integer of at most 63 bits, or None when it is absent."""
         self.mark()
         value = self.value
@@ -336,7 +352,7 @@ class Place:
             return ()
         return tuple(item.text() for item in self.items())
 
-    def maybe_texts(self) -> tuple[str, ...] | None:
+    def maybe_strings(self) -> tuple[str, ...] | None:
         """Return a list of strings, or None when it is absent."""
         return self.texts() if self.is_given else None
 

@@ -11,9 +11,9 @@ from dray.compose.project.containers.limits import reservations
 from dray.compose.project.deploy import endpoint_mode, mode, placement, restart, update
 from dray.compose.project.extensions import ingress, xdray
 from dray.compose.project.extensions.autoscale import autoscale_by_labels
-from dray.compose.project.extensions.schedule import labelled_timing
+from dray.compose.project.extensions.schedule import timing_from_labels
 from dray.compose.project.networks import attachments, links, network_mode, ports
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.compose.types import COMPLETED
 from dray.errors import DrayError
 from dray.model import (
@@ -27,7 +27,7 @@ from dray.model import (
 )
 from dray.names import check_service_name
 
-__all__ = ["awaited_ends", "service_spec"]
+__all__ = ["find_awaited_jobs", "service_spec"]
 
 _READ_BY_LOADER: Final = ("extends", "profiles", "label_file", "env_file")
 _RESERVED_LABEL_PREFIX: Final = "dray."
@@ -39,8 +39,8 @@ _CONDITIONS: Final = {
 }
 
 
-def awaited_ends(
-    services: Sequence[tuple[str, Place]], awaited_off: frozenset[str]
+def find_awaited_jobs(
+    services: Sequence[tuple[str, ConfigCursor]], awaited_off: frozenset[str]
 ) -> dict[str, str]:
     """Map each service whose completion is a dependency to a service that depends on it.
 
@@ -59,7 +59,7 @@ def awaited_ends(
 
 
 def service_spec(
-    place: Place, project: str, *, is_stack: bool, awaited_by: str = ""
+    place: ConfigCursor, project: str, *, is_stack: bool, awaited_by: str = ""
 ) -> ServiceSpec:
     """Return one service as the cluster stores it; what is wrong is noted in the place's sheet.
 
@@ -79,7 +79,7 @@ def service_spec(
     extensions = xdray.service_extensions(place)
     extensions = replace(extensions, autoscale=autoscale_by_labels(place, extensions))
     labelled = None
-    if not extensions.schedule and (timing := labelled_timing(place)).schedule:
+    if not extensions.schedule and (timing := timing_from_labels(place)).schedule:
         labelled = timing.replicas
         extensions = replace(
             extensions,
@@ -116,7 +116,7 @@ def service_spec(
     )
 
 
-def _convert_task(place: Place, project: str, policy: RestartPolicy) -> TaskTemplate:
+def _convert_task(place: ConfigCursor, project: str, policy: RestartPolicy) -> TaskTemplate:
     stack, target = network_mode(place)
     for key in ("labels", "annotations"):
         for label, value in place.at(key).entries():
@@ -141,7 +141,7 @@ def _convert_task(place: Place, project: str, policy: RestartPolicy) -> TaskTemp
 
 
 def _with_mac_address(
-    place: Place, attached: tuple[NetworkAttachment, ...]
+    place: ConfigCursor, attached: tuple[NetworkAttachment, ...]
 ) -> tuple[NetworkAttachment, ...]:
     """Return the attachments with the service's own `mac_address` on the first network."""
     address = place.text().replace("-", ":")
@@ -160,7 +160,7 @@ def _with_mac_address(
     )
 
 
-def _convert_dependency(name: str, place: Place) -> Dependency:
+def _convert_dependency(name: str, place: ConfigCursor) -> Dependency:
     text = place.at("condition").text()
     condition = _CONDITIONS.get(text)
     if condition is None:

@@ -13,16 +13,16 @@ from dray.compose.project.extensions.xdray import KEY
 from dray.compose.project.reader import Path
 from dray.compose.schema.keys import COMPOSE
 from dray.compose.schema.value_types import NAME_PATTERN
-from dray.compose.schema.value_types import Kind as KeyKind
+from dray.compose.schema.value_types import ValueType as KeyKind
 from dray.compose.schema.xdray_keys import (
-    LISTS_MAX,
-    PROJECT_WORDS,
-    SERVICE_WORDS,
+    LIST_LENGTH_MAX,
+    PROJECT_KEYS,
+    SERVICE_KEYS,
     VERSION,
+    KeySpec,
     Kind,
-    Word,
 )
-from dray.compose.treatment.lookup import AVAILABLE, Executor, Row, Treatment, row_of
+from dray.compose.treatment.lookup import AVAILABLE, Executor, KeySupport, Treatment, row_of
 
 __all__ = ["DIALECT", "Schema", "compose_schema", "remark"]
 
@@ -57,7 +57,7 @@ def compose_schema(available: frozenset[Executor] = AVAILABLE) -> Schema:
     }
 
 
-def remark(row: Row, available: frozenset[Executor] = AVAILABLE) -> str:
+def remark(row: KeySupport, available: frozenset[Executor] = AVAILABLE) -> str:
     """Describe a key's support status in a sentence."""
     if row.treatment is Treatment.MEANINGLESS:
         return f"Has no effect: {row.reason}."
@@ -128,13 +128,13 @@ class _SchemaBuilder:
 
     def extension(self, path: Path) -> Schema:
         """Return `x-dray` where a file can have it: at the top and in services."""
-        words = {0: PROJECT_WORDS, 2: SERVICE_WORDS}.get(len(path))
+        words = {0: PROJECT_KEYS, 2: SERVICE_KEYS}.get(len(path))
         if words is None or path[:1] not in ((), ("services",)):
             return {}
         below = (*path, KEY)
         return {KEY: self.described(self.words(words, below), below)}
 
-    def words(self, words: tuple[Word, ...], path: Path) -> Schema:
+    def words(self, words: tuple[KeySpec, ...], path: Path) -> Schema:
         """Return the schema of a mapping of `x-dray`."""
         schema: Schema = {
             "type": "object",
@@ -147,7 +147,7 @@ class _SchemaBuilder:
         required: list[Json] = [word.name for word in words if word.required]
         return schema | ({"required": required} if required else {})
 
-    def word(self, word: Word, path: Path) -> Schema:
+    def word(self, word: KeySpec, path: Path) -> Schema:
         """Return the schema of one `x-dray` key's value."""
         match word.kind:
             case Kind.FLAG:
@@ -163,10 +163,10 @@ class _SchemaBuilder:
             case Kind.SIZE:
                 return {"type": ["string", "integer"], "minimum": 0}
             case Kind.TEXTS:
-                return {"type": "array", "items": {"type": "string"}, "maxItems": LISTS_MAX}
+                return {"type": "array", "items": {"type": "string"}, "maxItems": LIST_LENGTH_MAX}
             case Kind.WHOLES:
                 item: Schema = {"type": "integer", "minimum": word.low, "maximum": word.high}
-                return {"type": "array", "items": item, "maxItems": LISTS_MAX}
+                return {"type": "array", "items": item, "maxItems": LIST_LENGTH_MAX}
             case Kind.LABELS:
                 return {
                     "type": "object",
@@ -178,7 +178,7 @@ class _SchemaBuilder:
                 return {"anyOf": [{"type": "string"}, self.words(word.words, path)]}
             case Kind.RULES:
                 one: Schema = {"anyOf": [{"type": "string"}, self.words(word.words, (*path, 0))]}
-                return {"type": "array", "items": one, "maxItems": LISTS_MAX}
+                return {"type": "array", "items": one, "maxItems": LIST_LENGTH_MAX}
 
 
 def _add_limits(schema: Schema, kind: KeyKind) -> None:

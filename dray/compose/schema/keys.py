@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.schema.value_types import Kind, either, list_of, map_of, record, scalar
+from dray.compose.schema.value_types import ValueType, either, list_of, map_of, record, scalar
 
-__all__ = ["COMPOSE", "Kind", "key_paths"]
+__all__ = ["COMPOSE", "ValueType", "key_paths"]
 
 _TEXT = scalar("text")
-_NULL = Kind(("null",))
+_NULL = ValueType(("null",))
 _FLAG = scalar("boolean", "text", form="flag")
 _MAYBE_FLAG = replace(_FLAG, keep=True)
 _PURE_FLAG = scalar("boolean", form="flag")
@@ -294,7 +294,7 @@ _MODELS_OF_SERVICE = either(
     map_of(either(record({"endpoint_var": _TEXT, "model_var": _TEXT}), _NULL)),
 )
 
-_PORTS = Kind(
+_PORTS = ValueType(
     items=either(
         scalar("number", "text"),
         record(
@@ -586,7 +586,7 @@ COMPOSE: Final = record(
 )
 
 
-def key_paths(kind: Kind = COMPOSE, prefix: str = "") -> Iterator[tuple[str, Kind]]:
+def key_paths(kind: ValueType = COMPOSE, prefix: str = "") -> Iterator[tuple[str, ValueType]]:
     """Return every known key as its path pattern with its kind, parents first."""
     for name, inner in (kind.fields or {}).items():
         path = f"{prefix}.{name}" if prefix else name

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from dray.compose.parse.tree import Keys, Map, Mark, Problems, Seq, plain
 from dray.compose.schema.keys import COMPOSE
-from dray.compose.schema.value_types import NAME_PATTERN, Kind
+from dray.compose.schema.value_types import NAME_PATTERN, ValueType
 
 __all__ = ["check_section", "check_structure", "did_you_mean", "type_name"]
 
@@ -40,10 +40,10 @@ def check_structure(tree: Any, problems: Problems) -> None:
 def check_section(tree: Map, section: str, problems: Problems) -> bool:
     """Check one top-level section alone; return whether it is sound."""
     assert COMPOSE.fields is not None
-    before = problems.unsettled
+    before = problems.unpruned_count
     mark = tree.mark_of(section)
     _check(tree[section], COMPOSE.fields[section], (section,), mark, problems)
-    return problems.unsettled == before
+    return problems.unpruned_count == before
 
 
 def type_name(value: object) -> str:
@@ -80,7 +80,7 @@ def _closest_match(word: str, known: Iterable[str]) -> str:
     return by_form[close[0]] if close else ""
 
 
-def _check(value: Any, kind: Kind, path: Keys, mark: Mark | None, problems: Problems) -> None:
+def _check(value: Any, kind: ValueType, path: Keys, mark: Mark | None, problems: Problems) -> None:
     if isinstance(value, Map) and kind.fields is not None:
         _check_record(value, kind, path, problems)
     elif isinstance(value, Map) and kind.values is not None:
@@ -97,7 +97,7 @@ def _check(value: Any, kind: Kind, path: Keys, mark: Mark | None, problems: Prob
         _check_scalar(value, kind, path, mark, problems)
 
 
-def _describe_expected(kind: Kind) -> str:
+def _describe_expected(kind: ValueType) -> str:
     words = []
     if kind.is_mapping:
         words.append("a mapping")
@@ -125,7 +125,7 @@ def _is_scalar(value: Any, types: tuple[str, ...]) -> bool:
 
 
 def _check_scalar(
-    value: Any, kind: Kind, path: Keys, mark: Mark | None, problems: Problems
+    value: Any, kind: ValueType, path: Keys, mark: Mark | None, problems: Problems
 ) -> None:
     if isinstance(value, str):
         if kind.choices and value not in kind.choices:
@@ -142,7 +142,7 @@ def _check_scalar(
             problems.add(mark, path, f"must be {kind.maximum} or less, not {value}")
 
 
-def _check_record(value: Map, kind: Kind, path: Keys, problems: Problems) -> None:
+def _check_record(value: Map, kind: ValueType, path: Keys, problems: Problems) -> None:
     assert kind.fields is not None
     for key, inner in value.items():
         field = kind.fields.get(key)
@@ -158,7 +158,7 @@ def _check_record(value: Map, kind: Kind, path: Keys, problems: Problems) -> Non
 
 
 def _report_unknown_key(
-    value: Map, key: str, fields: Mapping[str, Kind], path: Keys, problems: Problems
+    value: Map, key: str, fields: Mapping[str, ValueType], path: Keys, problems: Problems
 ) -> None:
     meant = _closest_match(key, fields)
     hint = f"did you mean {meant!r}?" if meant else _misplaced_key_hint(key, path)
@@ -189,7 +189,7 @@ def _misplaced_key_hint(key: str, path: Keys) -> str:
     return ""
 
 
-def _check_map(value: Map, kind: Kind, path: Keys, problems: Problems) -> None:
+def _check_map(value: Map, kind: ValueType, path: Keys, problems: Problems) -> None:
     assert kind.values is not None
     for key, inner in value.items():
         if kind.names and _NAME.fullmatch(key) is None:
@@ -200,7 +200,7 @@ def _check_map(value: Map, kind: Kind, path: Keys, problems: Problems) -> None:
         _check(inner, kind.values, (*path, key), value.mark_of(key), problems)
 
 
-def _check_list(value: Seq, kind: Kind, path: Keys, problems: Problems) -> None:
+def _check_list(value: Seq, kind: ValueType, path: Keys, problems: Problems) -> None:
     assert kind.items is not None
     seen: set[object] = set()
     for index, inner in enumerate(value):

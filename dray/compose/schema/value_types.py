@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-__all__ = ["NAME_PATTERN", "Kind", "either", "list_of", "map_of", "record", "scalar"]
+__all__ = ["NAME_PATTERN", "ValueType", "either", "list_of", "map_of", "record", "scalar"]
 
 NAME_PATTERN: Final = r"[a-zA-Z0-9._-]+"
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class ValueType:
     """The allowed types of a value: scalars, a list, a mapping, or a union of these.
 
     Attributes:
@@ -34,10 +34,10 @@ class Kind:
     """
 
     scalars: tuple[str, ...] = ()
-    items: Kind | None = None
+    items: ValueType | None = None
     unique: bool = False
-    fields: Mapping[str, Kind] | None = None
-    values: Kind | None = None
+    fields: Mapping[str, ValueType] | None = None
+    values: ValueType | None = None
     names: bool = False
     required: tuple[str, ...] = ()
     extensions: bool = True
@@ -55,27 +55,27 @@ class Kind:
         return self.fields is not None or self.values is not None
 
 
-def scalar(*types: str, form: str = "text", **more: object) -> Kind:
+def scalar(*types: str, form: str = "text", **more: object) -> ValueType:
     """Return a kind of scalars of these types."""
-    return replace(Kind(types, form=form), **more)  # type: ignore[arg-type]
+    return replace(ValueType(types, form=form), **more)  # type: ignore[arg-type]
 
 
-def list_of(items: Kind, *, unique: bool = False) -> Kind:
+def list_of(items: ValueType, *, unique: bool = False) -> ValueType:
     """Return a kind of lists."""
-    return Kind(items=items, unique=unique)
+    return ValueType(items=items, unique=unique)
 
 
-def map_of(values: Kind, *, names: bool = False, form: str = "") -> Kind:
+def map_of(values: ValueType, *, names: bool = False, form: str = "") -> ValueType:
     """Return a kind of mappings with user-defined keys."""
-    return Kind(values=values, names=names, form=form)
+    return ValueType(values=values, names=names, form=form)
 
 
-def record(fields: Mapping[str, Kind], *required: str, **more: object) -> Kind:
+def record(fields: Mapping[str, ValueType], *required: str, **more: object) -> ValueType:
     """Return a kind of mappings with known keys."""
-    return replace(Kind(fields=fields, required=required), **more)  # type: ignore[arg-type]
+    return replace(ValueType(fields=fields, required=required), **more)  # type: ignore[arg-type]
 
 
-def either(*options: Kind, form: str = "") -> Kind:
+def either(*options: ValueType, form: str = "") -> ValueType:
     """Return the union of several kinds."""
     joined = options[0]
     for option in options[1:]:

@@ -13,27 +13,27 @@ from typing import Final
 from dray.compose.treatment.kinds import Executor
 
 __all__ = [
-    "AFFINITY_WORDS",
-    "AUTOSCALE_WORDS",
-    "CANARY_WORDS",
-    "GPU_WORDS",
-    "INGRESS_WORDS",
+    "AFFINITY_KEYS",
+    "AUTOSCALE_KEYS",
+    "CANARY_KEYS",
+    "GPU_KEYS",
+    "INGRESS_KEYS",
     "KEY",
-    "LISTS_MAX",
+    "LIST_LENGTH_MAX",
     "PRIORITY_MAX",
-    "PROJECT_WORDS",
-    "SCHEDULE_WORDS",
-    "SERVICE_WORDS",
-    "TOLERATION_WORDS",
+    "PROJECT_KEYS",
+    "SCHEDULE_KEYS",
+    "SERVICE_KEYS",
+    "TOLERATION_KEYS",
     "VERSION",
+    "KeySpec",
     "Kind",
-    "Word",
 ]
 
 KEY: Final = "x-dray"
 VERSION: Final = 1  # of the vocabulary
 PRIORITY_MAX: Final = 1000  # either side of zero
-LISTS_MAX: Final = 64  # rules in one list: each costs a pass over the nodes
+LIST_LENGTH_MAX: Final = 64  # rules in one list: each costs a pass over the nodes
 
 
 class Kind(enum.Enum):
@@ -56,7 +56,7 @@ class Kind(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Word:
+class KeySpec:
     """The definition of one `x-dray` key.
 
     Attributes:
@@ -78,26 +78,26 @@ class Word:
     low: float = 0
     high: float = 0
     choices: tuple[str, ...] = ()
-    words: tuple[Word, ...] = ()
+    words: tuple[KeySpec, ...] = ()
     required: bool = False
 
 
-SCHEDULE_WORDS: Final = (
-    Word(
+SCHEDULE_KEYS: Final = (
+    KeySpec(
         "cron",
         Kind.TEXT,
         "Five cron fields, or six with seconds in front; @hourly, @daily …; `@every 90s`; `never`: "
         "only by `dray run`.",
         required=True,
     ),
-    Word("timezone", Kind.TEXT, "Time zone of the fields; UTC by default."),
-    Word(
+    KeySpec("timezone", Kind.TEXT, "Time zone of the fields; UTC by default."),
+    KeySpec(
         "overlap",
         Kind.CHOICE,
         "If the previous run has not ended: skip this one, wait for its end, or stop it.",
         choices=("skip", "wait", "replace"),
     ),
-    Word(
+    KeySpec(
         "missed",
         Kind.CHOICE,
         "If no scheduler was leading at the time: run once afterwards, or not at all.",
@@ -105,23 +105,23 @@ SCHEDULE_WORDS: Final = (
     ),
 )
 
-AFFINITY_WORDS: Final = (
-    Word("service", Kind.TEXT, 'Tasks of this service; "shop/web" for one of another project.'),
-    Word("service_label", Kind.TEXT, 'Tasks of services with this label: "tier=backend".'),
-    Word("node_label", Kind.TEXT, 'Nodes with this label: "disk=ssd".'),
-    Word("required", Kind.FLAG, "Use no other nodes; by default they are only less preferred."),
-    Word(
+AFFINITY_KEYS: Final = (
+    KeySpec("service", Kind.TEXT, 'Tasks of this service; "shop/web" for one of another project.'),
+    KeySpec("service_label", Kind.TEXT, 'Tasks of services with this label: "tier=backend".'),
+    KeySpec("node_label", Kind.TEXT, 'Nodes with this label: "disk=ssd".'),
+    KeySpec("required", Kind.FLAG, "Use no other nodes; by default they are only less preferred."),
+    KeySpec(
         "topology",
         Kind.TEXT,
         "Nodes with the same value of this label count as near; by default each node is alone.",
     ),
-    Word("weight", Kind.WHOLE, "Weight of a preference; 50 by default.", low=1, high=100),
+    KeySpec("weight", Kind.WHOLE, "Weight of a preference; 50 by default.", low=1, high=100),
 )
 
-TOLERATION_WORDS: Final = (
-    Word("key", Kind.TEXT, "Key of the taint.", required=True),
-    Word("value", Kind.TEXT, "Its value; any value by default."),
-    Word(
+TOLERATION_KEYS: Final = (
+    KeySpec("key", Kind.TEXT, "Key of the taint.", required=True),
+    KeySpec("value", Kind.TEXT, "Its value; any value by default."),
+    KeySpec(
         "effect",
         Kind.CHOICE,
         "Which taints: those that keep new tasks away, or also those that stop running ones.",
@@ -129,22 +129,22 @@ TOLERATION_WORDS: Final = (
     ),
 )
 
-_TARGET_PER_REPLICA: Final = Word(
+_TARGET_PER_REPLICA: Final = KeySpec(
     "target", Kind.NUMBER, "Value for each replica.", low=1e-6, high=1e12, required=True
 )
-PROMETHEUS_WORDS: Final = (
-    Word(
+PROMETHEUS_KEYS: Final = (
+    KeySpec(
         "url",
         Kind.TEXT,
         'A service of the project: "http://prometheus:9090"; or another host, if the setting '
         "prometheus_hosts names it.",
         required=True,
     ),
-    Word("query", Kind.TEXT, "A query with one number as its result.", required=True),
+    KeySpec("query", Kind.TEXT, "A query with one number as its result.", required=True),
     _TARGET_PER_REPLICA,
 )
-QUEUE_WORDS: Final = (
-    Word(
+QUEUE_KEYS: Final = (
+    KeySpec(
         "command",
         Kind.TEXT,
         'Command for the shell in the container: "redis-cli -h queue llen jobs".',
@@ -152,8 +152,8 @@ QUEUE_WORDS: Final = (
     ),
     _TARGET_PER_REPLICA,
 )
-AUTOSCALE_WORDS: Final = (
-    Word(
+AUTOSCALE_KEYS: Final = (
+    KeySpec(
         "min",
         Kind.WHOLE,
         "Minimum number of replicas. 0: the last one sleeps while nobody connects.",
@@ -161,8 +161,8 @@ AUTOSCALE_WORDS: Final = (
         high=1_000_000,
         required=True,
     ),
-    Word("max", Kind.WHOLE, "Maximum number of replicas.", low=1, high=1_000_000, required=True),
-    Word(
+    KeySpec("max", Kind.WHOLE, "Maximum number of replicas.", low=1, high=1_000_000, required=True),
+    KeySpec(
         "cpu_percent",
         Kind.WHOLE,
         "Target for the average use of the CPU reservation, in per cent. Without one: "
@@ -170,7 +170,7 @@ AUTOSCALE_WORDS: Final = (
         low=1,
         high=1000,
     ),
-    Word(
+    KeySpec(
         "memory_percent",
         Kind.WHOLE,
         "Target for the average use of the memory reservation, in per cent. Without "
@@ -178,44 +178,44 @@ AUTOSCALE_WORDS: Final = (
         low=1,
         high=1000,
     ),
-    Word(
+    KeySpec(
         "connections",
         Kind.WHOLE,
         "New TCP connections per second for each replica.",
         low=1,
         high=1_000_000,
     ),
-    Word(
+    KeySpec(
         "requests",
         Kind.WHOLE,
         "Requests a second through the cluster's proxies for each replica.",
         low=1,
         high=1_000_000,
     ),
-    Word(
+    KeySpec(
         "prometheus",
         Kind.MAPPING,
         "The result of a query to Prometheus, every 15 s.",
-        words=PROMETHEUS_WORDS,
+        words=PROMETHEUS_KEYS,
     ),
-    Word(
+    KeySpec(
         "queue",
         Kind.MAPPING,
         "The length of a queue, printed by a command in one of its containers every 15 s.",
-        words=QUEUE_WORDS,
+        words=QUEUE_KEYS,
     ),
 )
 
-CANARY_WORDS: Final = (
-    Word(
+CANARY_KEYS: Final = (
+    KeySpec(
         "steps",
         Kind.WHOLES,
         "Shares of the traffic in per cent; [5, 25, 50] by default. The other replicas follow.",
         low=1,
         high=100,
     ),
-    Word("pause", Kind.TEXT, "How long each step lasts: 10m; 5m by default."),
-    Word(
+    KeySpec("pause", Kind.TEXT, "How long each step lasts: 10m; 5m by default."),
+    KeySpec(
         "error_percent",
         Kind.NUMBER,
         "Roll back when the error rate is higher than that of the old revision by so many "
@@ -225,75 +225,77 @@ CANARY_WORDS: Final = (
     ),
 )
 
-GPU_WORDS: Final = (
-    Word(
+GPU_KEYS: Final = (
+    KeySpec(
         "count",
         Kind.WHOLE,
         "Number of GPUs; by default that of gpus or devices, or 1.",
         low=1,
         high=64,
     ),
-    Word("fraction", Kind.NUMBER, "Share of one GPU: 0.25 is a quarter.", low=0.001, high=1),
-    Word("models", Kind.TEXTS, "Accepted models; any by default."),
+    KeySpec("fraction", Kind.NUMBER, "Share of one GPU: 0.25 is a quarter.", low=0.001, high=1),
+    KeySpec("models", Kind.TEXTS, "Accepted models; any by default."),
 )
 
-INGRESS_WORDS: Final = (
-    Word(
+INGRESS_KEYS: Final = (
+    KeySpec(
         "host",
         Kind.TEXT,
         "Host name; *.example.com stands for all names with one more label.",
         required=True,
     ),
-    Word(
+    KeySpec(
         "port", Kind.WHOLE, "Port in the service's containers.", low=1, high=65_535, required=True
     ),
-    Word("path", Kind.TEXT, "Only this path and those below it; the longest match wins."),
-    Word(
+    KeySpec("path", Kind.TEXT, "Only this path and those below it; the longest match wins."),
+    KeySpec(
         "scheme",
         Kind.CHOICE,
         "https, which is the default, or http.",
         choices=("https", "http"),
     ),
-    Word(
+    KeySpec(
         "certificate",
         Kind.TEXT,
         "Secret with a certificate and its key as PEM; without it dray gets a certificate.",
     ),
-    Word("redirect_from", Kind.TEXTS, "Other host names that redirect to this one."),
-    Word("strip_path", Kind.FLAG, "Remove the path above from requests to the service."),
-    Word("users", Kind.LABELS, "Users who may enter: names, and bcrypt hashes of their passwords."),
-    Word("headers", Kind.LABELS, "Headers to add to every response."),
-    Word("body_max", Kind.SIZE, "Maximum size of a request body; unlimited by default."),
-    Word("timeout", Kind.TEXT, "How long the service may take to begin its response: 30s."),
-    Word("sticky", Kind.FLAG, "Clients stay with one replica, by a cookie."),
-    Word("compress", Kind.FLAG, "Compress responses for clients that accept it."),
-    Word("grpc", Kind.FLAG, "The service speaks HTTP/2 without TLS, like gRPC servers."),
+    KeySpec("redirect_from", Kind.TEXTS, "Other host names that redirect to this one."),
+    KeySpec("strip_path", Kind.FLAG, "Remove the path above from requests to the service."),
+    KeySpec(
+        "users", Kind.LABELS, "Users who may enter: names, and bcrypt hashes of their passwords."
+    ),
+    KeySpec("headers", Kind.LABELS, "Headers to add to every response."),
+    KeySpec("body_max", Kind.SIZE, "Maximum size of a request body; unlimited by default."),
+    KeySpec("timeout", Kind.TEXT, "How long the service may take to begin its response: 30s."),
+    KeySpec("sticky", Kind.FLAG, "Clients stay with one replica, by a cookie."),
+    KeySpec("compress", Kind.FLAG, "Compress responses for clients that accept it."),
+    KeySpec("grpc", Kind.FLAG, "The service speaks HTTP/2 without TLS, like gRPC servers."),
 )
 
-SERVICE_WORDS: Final = (
-    Word(
+SERVICE_KEYS: Final = (
+    KeySpec(
         "schedule",
         Kind.TEXT_OR_MAPPING,
         "When a job runs: cron fields, or a mapping with a time zone.",
         Executor.CRON,
-        words=SCHEDULE_WORDS,
+        words=SCHEDULE_KEYS,
     ),
-    Word("singleton", Kind.FLAG, "At most one copy at any time.", Executor.SINGLETON),
-    Word(
+    KeySpec("singleton", Kind.FLAG, "At most one copy at any time.", Executor.SINGLETON),
+    KeySpec(
         "affinity",
         Kind.RULES,
         "Run on the same node as these, or near them.",
         Executor.PLACEMENT_AFFINITY,
-        words=AFFINITY_WORDS,
+        words=AFFINITY_KEYS,
     ),
-    Word(
+    KeySpec(
         "anti_affinity",
         Kind.RULES,
         "Do not run on the same node as these, or near them.",
         Executor.PLACEMENT_AFFINITY,
-        words=AFFINITY_WORDS,
+        words=AFFINITY_KEYS,
     ),
-    Word(
+    KeySpec(
         "priority",
         Kind.WHOLE,
         "Importance, for preempt and for the order in which tasks get a node; 0 by default.",
@@ -301,13 +303,13 @@ SERVICE_WORDS: Final = (
         low=-PRIORITY_MAX,
         high=PRIORITY_MAX,
     ),
-    Word(
+    KeySpec(
         "preempt",
         Kind.FLAG,
         "Stop tasks of lower priority when there is no room.",
         Executor.PLACEMENT_PRIORITY,
     ),
-    Word(
+    KeySpec(
         "policy",
         Kind.CHOICE,
         "Fill nodes one after another, or spread over all. By default nodes are filled, "
@@ -315,14 +317,14 @@ SERVICE_WORDS: Final = (
         Executor.PLACEMENT,
         choices=("binpack", "spread"),
     ),
-    Word(
+    KeySpec(
         "tolerations",
         Kind.RULES,
         'Taints of nodes that the service accepts: "key", "key=value", or mappings.',
         Executor.PLACEMENT,
-        words=TOLERATION_WORDS,
+        words=TOLERATION_KEYS,
     ),
-    Word(
+    KeySpec(
         "volume_loss",
         Kind.CHOICE,
         "When the node with its volume is lost: wait for it, or accept the loss and "
@@ -330,14 +332,14 @@ SERVICE_WORDS: Final = (
         Executor.VOLUMES,
         choices=("wait", "accept"),
     ),
-    Word(
+    KeySpec(
         "session_affinity",
         Kind.CHOICE,
         "client_ip: all connections of a client go to the same replica.",
         Executor.ROUTING,
         choices=("none", "client_ip"),
     ),
-    Word(
+    KeySpec(
         "unavailable_max",
         Kind.WHOLE,
         "Disruption budget: replicas that may be down or moving during a drain; all by default.",
@@ -345,14 +347,14 @@ SERVICE_WORDS: Final = (
         low=0,
         high=1_000_000,
     ),
-    Word(
+    KeySpec(
         "failover_delay",
         Kind.TEXT,
         "How long a node must be down before the service's tasks there are replaced: 30s; at "
         "most 24h. The cluster's delay by default.",
         Executor.DISRUPTION,
     ),
-    Word(
+    KeySpec(
         "rebalance",
         Kind.CHOICE,
         "Whether its tasks may move to balance the nodes: never, on request, or "
@@ -360,35 +362,37 @@ SERVICE_WORDS: Final = (
         Executor.DISRUPTION,
         choices=("off", "suggest", "on"),
     ),
-    Word(
+    KeySpec(
         "autoscale",
         Kind.MAPPING,
         "Automatic scaling: limits and targets; the target that needs the most replicas wins.",
         Executor.AUTOSCALE,
-        words=AUTOSCALE_WORDS,
+        words=AUTOSCALE_KEYS,
     ),
-    Word(
+    KeySpec(
         "canary",
         Kind.MAPPING,
         "Updates move the traffic to the new revision step by step, and back if it fails.",
         Executor.ROLLOUT,
-        words=CANARY_WORDS,
+        words=CANARY_KEYS,
     ),
-    Word(
+    KeySpec(
         "blue_green",
         Kind.FLAG,
         "Updates start all new replicas next to the old ones; `dray promote` switches the traffic.",
         Executor.ROLLOUT,
     ),
-    Word("disk", Kind.SIZE, "Disk space to reserve in Docker's data folder.", Executor.PLACEMENT),
-    Word(
+    KeySpec(
+        "disk", Kind.SIZE, "Disk space to reserve in Docker's data folder.", Executor.PLACEMENT
+    ),
+    KeySpec(
         "gpu",
         Kind.MAPPING,
         "GPUs: which, how many, or which share of one.",
         Executor.GPU_CHOICE,
-        words=GPU_WORDS,
+        words=GPU_KEYS,
     ),
-    Word(
+    KeySpec(
         "docker_socket",
         Kind.CHOICE,
         "What a service that mounts Docker's socket gets: the API of the whole cluster "
@@ -396,17 +400,17 @@ SERVICE_WORDS: Final = (
         Executor.VOLUMES,
         choices=("cluster", "engine"),
     ),
-    Word(
+    KeySpec(
         "ingress",
         Kind.RULES,
         'Host names of the service: "shop.example.com:8000/https", or mappings.',
         Executor.INGRESS,
-        words=INGRESS_WORDS,
+        words=INGRESS_KEYS,
     ),
 )
 
-PROJECT_WORDS: Final = (
-    Word(
+PROJECT_KEYS: Final = (
+    KeySpec(
         "version",
         Kind.WHOLE,
         "Version of these keys.",
@@ -414,18 +418,18 @@ PROJECT_WORDS: Final = (
         low=VERSION,
         high=VERSION,
     ),
-    Word(
+    KeySpec(
         "policy",
         Kind.CHOICE,
         "Default policy of the services.",
         Executor.PLACEMENT,
         choices=("binpack", "spread"),
     ),
-    Word(
+    KeySpec(
         "gang",
         Kind.FLAG,
         "Start all tasks of the project or none.",
         Executor.PLACEMENT_GANG,
     ),
-    Word("labels", Kind.LABELS, "Labels of the project.", Executor.STORE),
+    KeySpec("labels", Kind.LABELS, "Labels of the project.", Executor.STORE),
 )

@@ -11,7 +11,7 @@ import enum
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["AVAILABLE", "DEFAULT_NAME", "Executor", "Row", "Treatment", "ValueRow"]
+__all__ = ["AVAILABLE", "DEFAULT_NAME", "Executor", "KeySupport", "Treatment", "ValueSupport"]
 
 
 class Executor(enum.Enum):
@@ -100,7 +100,7 @@ class Treatment(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class KeySupport:
     """The support status of one key.
 
     Attributes:
@@ -123,11 +123,11 @@ class Row:
 
 
 @dataclass(frozen=True, slots=True)
-class ValueRow:
-    """The support status of particular values of a key, which overrides its `Row`.
+class ValueSupport:
+    """The support status of particular values of a key, which overrides its `KeySupport`.
 
     Attributes:
-        path: As in `Row`: what is treated, with all that is below it.
+        path: As in `KeySupport`: what is treated, with all that is below it.
         values: The values, as users write them; a trailing "*" stands for any end.
         row: The treatment of them.
         key: The key of a mapping at `path` that has the value; empty: the value is at `path`.
@@ -135,9 +135,9 @@ class ValueRow:
 
     path: str
     values: tuple[str, ...]
-    row: Row
+    row: KeySupport
     key: str = ""
 
 
 DEFAULT_NAME: Final = "{project}_{key}"
-"""Stands in `Row.neutral` for the name that a network, volume … has when the file gives none."""
+"""In `KeySupport.neutral`: the default name of a network, volume or other resource."""

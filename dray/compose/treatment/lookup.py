@@ -15,9 +15,9 @@ from dray.compose.treatment.kinds import (
     AVAILABLE,
     DEFAULT_NAME,
     Executor,
-    Row,
+    KeySupport,
     Treatment,
-    ValueRow,
+    ValueSupport,
 )
 from dray.compose.treatment.table import ROWS, VALUE_ROWS
 
@@ -28,10 +28,10 @@ __all__ = [
     "VALUE_ROWS",
     "Executor",
     "Finding",
-    "Row",
+    "KeySupport",
     "Treatment",
-    "ValueRow",
-    "findings",
+    "ValueSupport",
+    "find_unapplied_keys",
     "row_of",
     "unknown",
 ]
@@ -45,8 +45,8 @@ _EXTENSION: Final = "x-"
 class _TrieNode:
     """A node of the table's trie: a key's row, its value rows, and the keys below it."""
 
-    row: Row | None = None
-    values: list[ValueRow] = field(default_factory=list)
+    row: KeySupport | None = None
+    values: list[ValueSupport] = field(default_factory=list)
     below: dict[str, _TrieNode] = field(default_factory=dict)
 
     def grow(self, path: str) -> _TrieNode:
@@ -73,10 +73,10 @@ def _build_trie() -> _TrieNode:
 
 
 _ROOT: Final = _build_trie()
-_UNKNOWN: Final = Row(
+_UNKNOWN: Final = KeySupport(
     "", Treatment.REFUSED, reason="dray does not know this key", instead="remove it"
 )
-_FOREIGN_EXTENSION: Final = Row(
+_FOREIGN_EXTENSION: Final = KeySupport(
     "x-*", Treatment.MEANINGLESS, reason="dray reads `x-dray` and `x-ports` only"
 )
 
@@ -92,7 +92,7 @@ class Finding:
     """
 
     path: Path
-    row: Row
+    row: KeySupport
     missing: tuple[Executor, ...] = ()
 
     @property
@@ -138,7 +138,7 @@ def unknown(path: Path) -> Finding:
     return Finding(path, _UNKNOWN)
 
 
-def row_of(path: Path) -> Row | None:
+def row_of(path: Path) -> KeySupport | None:
     """Return the treatment of a file's path: its own row, or that of the nearest key above it."""
     branch, row = _ROOT, None
     for step in path:
@@ -151,7 +151,7 @@ def row_of(path: Path) -> Row | None:
     return row
 
 
-def findings(
+def find_unapplied_keys(
     config: Mapping[str, object], available: frozenset[Executor] = AVAILABLE
 ) -> list[Finding]:
     """Return every unsupported, ignored or unknown key of a config, in the file's order.
@@ -208,7 +208,7 @@ class _SupportChecker:
         elif branch.below and valued is None:
             yield from self.below(value, path, branch)
 
-    def options(self, value: object, path: Path, rows: list[ValueRow]) -> tuple[Finding, ...]:
+    def options(self, value: object, path: Path, rows: list[ValueSupport]) -> tuple[Finding, ...]:
         """Return the findings for individual keys of a mapping whose other keys are accepted."""
         options = value if isinstance(value, dict) else {}
         results = (
@@ -218,7 +218,7 @@ class _SupportChecker:
         )
         return tuple(finding for finding in results if finding is not None)
 
-    def judge(self, value: object, path: Path, row: Row) -> Finding | None:
+    def judge(self, value: object, path: Path, row: KeySupport) -> Finding | None:
         """Return the finding for a key by its row; None when it is supported."""
         missing: tuple[Executor, ...] = ()
         if row.treatment is Treatment.HONOURED:
@@ -229,7 +229,7 @@ class _SupportChecker:
             )
         return None if self.is_neutral(value, path, row) else Finding(path, row, missing)
 
-    def is_neutral(self, value: object, path: Path, row: Row) -> bool:
+    def is_neutral(self, value: object, path: Path, row: KeySupport) -> bool:
         """Return whether the value asks for nothing beyond the default."""
         if value is None and row.treatment is Treatment.HONOURED:
             # Null means unset, except under a user-defined name, where it declares the entry.
@@ -246,11 +246,11 @@ def _is_same_value(value: object, other: object) -> bool:
     return value == other and isinstance(value, bool) is isinstance(other, bool)
 
 
-def _find_value_row(value: object, rows: list[ValueRow]) -> ValueRow | None:
+def _find_value_row(value: object, rows: list[ValueSupport]) -> ValueSupport | None:
     return next((row for row in rows if _matches_value_row(value, row)), None)
 
 
-def _matches_value_row(value: object, row: ValueRow) -> bool:
+def _matches_value_row(value: object, row: ValueSupport) -> bool:
     if row.key:
         if not isinstance(value, dict) or row.key not in value:
             return False

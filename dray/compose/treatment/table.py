@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from dray.compose.schema.xdray_keys import PROJECT_WORDS, SERVICE_WORDS, Kind, Word
-from dray.compose.treatment.kinds import DEFAULT_NAME, Executor, Row, Treatment, ValueRow
-from dray.compose.treatment.protecting import PROTECTING
+from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS, KeySpec, Kind
+from dray.compose.treatment.kinds import DEFAULT_NAME, Executor, KeySupport, Treatment, ValueSupport
+from dray.compose.treatment.network_security import NETWORK_SECURITY_ROWS
 
 __all__ = ["ROWS", "VALUE_ROWS"]
 
@@ -22,25 +22,27 @@ _UNMANAGED_CONTAINER: Final = (
 _EMPTY: Final[tuple[object, ...]] = ({}, [])
 
 
-def _keys(below: str, names: str, *executors: Executor, reason: str = "") -> list[Row]:
+def _keys(below: str, names: str, *executors: Executor, reason: str = "") -> list[KeySupport]:
     """Return rows of honoured keys."""
-    return [Row(below + name, executors=executors, reason=reason) for name in names.split()]
+    return [KeySupport(below + name, executors=executors, reason=reason) for name in names.split()]
 
 
-def _ignored(below: str, names: str, reason: str) -> list[Row]:
-    return [Row(below + name, Treatment.MEANINGLESS, reason=reason) for name in names.split()]
+def _ignored(below: str, names: str, reason: str) -> list[KeySupport]:
+    return [
+        KeySupport(below + name, Treatment.MEANINGLESS, reason=reason) for name in names.split()
+    ]
 
 
 def _refused(
     below: str, names: str, reason: str, instead: str, *, is_vital: bool = False
-) -> list[Row]:
+) -> list[KeySupport]:
     return [
-        Row(below + name, Treatment.REFUSED, (), reason, instead, (), is_vital)
+        KeySupport(below + name, Treatment.REFUSED, (), reason, instead, (), is_vital)
         for name in names.split()
     ]
 
 
-def _top_level_rows() -> list[Row]:
+def _top_level_rows() -> list[KeySupport]:
     return [
         *_ignored("", "version", "the specification no longer has versions"),
         *_keys("", "name include", Executor.LOADER),
@@ -58,7 +60,7 @@ def _top_level_rows() -> list[Row]:
             Executor.LOADER,
             reason="like `x-dray.schedule`; without it only `dray run` runs the job",
         ),
-        Row(
+        KeySupport(
             "jobs.*.triggers.manual",
             Treatment.REFUSED,
             (),
@@ -73,7 +75,7 @@ def _top_level_rows() -> list[Row]:
     ]
 
 
-def _container_rows() -> list[Row]:
+def _container_rows() -> list[KeySupport]:
     return [
         *_keys(
             _SERVICE,
@@ -115,7 +117,7 @@ def _container_rows() -> list[Row]:
     ]
 
 
-def _lifecycle_rows() -> list[Row]:
+def _lifecycle_rows() -> list[KeySupport]:
     return [
         *_keys(_SERVICE, "restart post_start pre_stop", Executor.AGENT),
         *_keys(
@@ -130,7 +132,7 @@ def _lifecycle_rows() -> list[Row]:
             "command environment image privileged user working_dir",
             Executor.JOBS,
         ),
-        Row(
+        KeySupport(
             _SERVICE + "pre_start[].per_replica",
             Treatment.REFUSED,
             (),
@@ -147,7 +149,7 @@ def _lifecycle_rows() -> list[Row]:
                 Executor.AGENT,
             )
         ),
-        Row(
+        KeySupport(
             _SERVICE + "isolation",
             Treatment.REFUSED,
             (),
@@ -167,7 +169,7 @@ def _lifecycle_rows() -> list[Row]:
     ]
 
 
-def _client_and_loader_rows() -> list[Row]:
+def _client_and_loader_rows() -> list[KeySupport]:
     watch = "only `dray watch` and `dray up --watch` read it"
     return [
         *_keys(_SERVICE, "extends profiles label_file", Executor.LOADER),
@@ -224,7 +226,7 @@ def _client_and_loader_rows() -> list[Row]:
     ]
 
 
-def _deploy_rows() -> list[Row]:
+def _deploy_rows() -> list[KeySupport]:
     deploy = _SERVICE + "deploy."
     update = "delay failure_action max_failure_ratio monitor parallelism"
     order = "`start-first` with a port in `mode: host` is `stop-first`"
@@ -237,17 +239,17 @@ def _deploy_rows() -> list[Row]:
         *_keys(_SERVICE, "scale", Executor.RECONCILE, reason="older form of deploy.replicas"),
         *_keys(deploy, "mode replicas", Executor.RECONCILE),
         *_keys(deploy, "labels", Executor.STORE),
-        Row(deploy + "endpoint_mode", executors=(Executor.ROUTING,)),
+        KeySupport(deploy + "endpoint_mode", executors=(Executor.ROUTING,)),
         *(
             row
             for name in ("update_config", "rollback_config")
             for row in [
-                Row(deploy + name, executors=(Executor.ROLLOUT,), neutral=_EMPTY),
+                KeySupport(deploy + name, executors=(Executor.ROLLOUT,), neutral=_EMPTY),
                 *_keys(f"{deploy}{name}.", update, Executor.ROLLOUT),
                 *_keys(f"{deploy}{name}.", "order", Executor.ROLLOUT, reason=order),
             ]
         ),
-        Row(deploy + "restart_policy", executors=(Executor.AGENT,), neutral=_EMPTY),
+        KeySupport(deploy + "restart_policy", executors=(Executor.AGENT,), neutral=_EMPTY),
         *_keys(deploy + "restart_policy.", "condition delay max_attempts window", Executor.AGENT),
         *_keys(deploy, "placement", Executor.PLACEMENT),
         *_keys(
@@ -281,12 +283,12 @@ def _deploy_rows() -> list[Row]:
         ),
         *_keys(_SERVICE, "depends_on", Executor.DEPENDENCIES),
         *_keys(_SERVICE + "depends_on.*.", "condition", Executor.DEPENDENCIES),
-        Row(
+        KeySupport(
             _SERVICE + "depends_on.*.required",
             executors=(Executor.DEPENDENCY_OPTIONS,),
             neutral=(True,),
         ),
-        Row(
+        KeySupport(
             _SERVICE + "depends_on.*.restart",
             executors=(Executor.DEPENDENCY_OPTIONS,),
             neutral=(False,),
@@ -300,17 +302,19 @@ _SUBNETS: Final = "addresses are of the cluster's range, but for `ipv4_address`"
 _IPV4: Final = "networks have IPv4 only"
 
 
-def _network_rows() -> list[Row]:
+def _network_rows() -> list[KeySupport]:
     one = _SERVICE + "networks.*."
     return [
         *_keys(_SERVICE, "networks", Executor.LOADER),
-        Row(
+        KeySupport(
             _SERVICE + "networks.*",
             executors=(Executor.NETWORK,),
             reason="every service is on `default` without asking for it",
         ),
         # What every service has without a word in the file.
-        Row(_SERVICE + "networks.default", executors=(Executor.NETWORK,), neutral=(None, {})),
+        KeySupport(
+            _SERVICE + "networks.default", executors=(Executor.NETWORK,), neutral=(None, {})
+        ),
         *_keys(one, "aliases", Executor.DISCOVERY),
         *_ignored(one, "driver_opts", _OWN_NETWORK),
         *_ignored(one, "gw_priority priority", _ONE_INTERFACE),
@@ -354,27 +358,27 @@ def _network_rows() -> list[Row]:
     ]
 
 
-def _network_definitions() -> list[Row]:
+def _network_definitions() -> list[KeySupport]:
     net = "networks.*."
     return [
-        Row(net + "name", executors=(Executor.NETWORK,), neutral=(DEFAULT_NAME,)),
+        KeySupport(net + "name", executors=(Executor.NETWORK,), neutral=(DEFAULT_NAME,)),
         *_keys(net, "labels", Executor.STORE),
         *_ignored(net, "driver_opts", _OWN_NETWORK),
         *_ignored(net, "attachable", "only containers that dray runs are on its networks"),
         *(
-            Row(net + name, executors=(Executor.NETWORK,), neutral=(False,))
+            KeySupport(net + name, executors=(Executor.NETWORK,), neutral=(False,))
             for name in ("external", "internal")
         ),
-        Row(
+        KeySupport(
             net + "driver",
             Treatment.MEANINGLESS,
             (),
             _OWN_NETWORK,
             neutral=("", "default", "bridge", "overlay"),  # what dray's networks do
         ),
-        Row(net + "enable_ipv4", Treatment.MEANINGLESS, (), _IPV4, neutral=(True,)),
-        Row(net + "enable_ipv6", Treatment.MEANINGLESS, (), _IPV4, neutral=(False,)),
-        Row(net + "ipam", Treatment.MEANINGLESS, (), _SUBNETS, neutral=_EMPTY),
+        KeySupport(net + "enable_ipv4", Treatment.MEANINGLESS, (), _IPV4, neutral=(True,)),
+        KeySupport(net + "enable_ipv6", Treatment.MEANINGLESS, (), _IPV4, neutral=(False,)),
+        KeySupport(net + "ipam", Treatment.MEANINGLESS, (), _SUBNETS, neutral=_EMPTY),
         *_ignored(net + "ipam.", "driver options", _OWN_NETWORK),
         *_ignored(net + "ipam.", "config", _SUBNETS),
         *_ignored(
@@ -386,7 +390,7 @@ def _network_definitions() -> list[Row]:
     ]
 
 
-def _mount_rows() -> list[Row]:
+def _mount_rows() -> list[KeySupport]:
     mount = _SERVICE + "volumes[]."
     return [
         *_keys(_SERVICE, "volumes", Executor.LOADER),
@@ -405,8 +409,8 @@ def _mount_rows() -> list[Row]:
             Executor.VOLUMES,
             reason="what the other service mounts from the node and from named volumes",
         ),
-        Row("volumes.*.name", executors=(Executor.VOLUMES,), neutral=(DEFAULT_NAME,)),
-        Row("volumes.*.driver", executors=(Executor.VOLUMES,), neutral=("", "local")),
+        KeySupport("volumes.*.name", executors=(Executor.VOLUMES,), neutral=(DEFAULT_NAME,)),
+        KeySupport("volumes.*.driver", executors=(Executor.VOLUMES,), neutral=("", "local")),
         *_keys("volumes.*.", "external driver_opts labels", Executor.VOLUMES),
         *_keys(_SERVICE, "configs secrets", Executor.FILES),
         *(
@@ -414,12 +418,12 @@ def _mount_rows() -> list[Row]:
             for kind in ("configs", "secrets")
             for row in _keys(f"{_SERVICE}{kind}[].", "source target uid gid mode", Executor.FILES)
         ),
-        Row("configs.*.name", executors=(Executor.FILES,), neutral=(DEFAULT_NAME,)),
+        KeySupport("configs.*.name", executors=(Executor.FILES,), neutral=(DEFAULT_NAME,)),
         *_keys("configs.*.", "content environment file", Executor.LOADER),
         *_keys("configs.*.", "external", Executor.FILES),
         *_keys("configs.*.", "labels", Executor.STORE),
         *_keys("configs.*.", "template_driver", Executor.TEMPLATES),
-        Row("secrets.*.name", executors=(Executor.FILES,), neutral=(DEFAULT_NAME,)),
+        KeySupport("secrets.*.name", executors=(Executor.FILES,), neutral=(DEFAULT_NAME,)),
         *_keys("secrets.*.", "content environment file", Executor.LOADER),
         *_keys("secrets.*.", "external", Executor.FILES),
         *_keys("secrets.*.", "labels", Executor.STORE),
@@ -433,9 +437,11 @@ def _mount_rows() -> list[Row]:
     ]
 
 
-def _x_dray_rows(below: str, words: Iterable[Word], around: Executor | None = None) -> list[Row]:
+def _x_dray_rows(
+    below: str, words: Iterable[KeySpec], around: Executor | None = None
+) -> list[KeySupport]:
     """Return one row per `x-dray` key, including nested keys."""
-    rows: list[Row] = []
+    rows: list[KeySupport] = []
     for word in words:
         executor = word.executor or around
         assert executor is not None, word.name
@@ -447,12 +453,12 @@ def _x_dray_rows(below: str, words: Iterable[Word], around: Executor | None = No
             neutral = word.choices[:1]  # the first one is the default
         elif word.low < 0:
             neutral = (0,)
-        rows.append(Row(path, executors=(executor,), reason=word.means, neutral=neutral))
+        rows.append(KeySupport(path, executors=(executor,), reason=word.means, neutral=neutral))
         rows += _x_dray_rows(f"{path}[]" if word.kind is Kind.RULES else path, word.words, executor)
     return rows
 
 
-ROWS: Final[tuple[Row, ...]] = (
+ROWS: Final[tuple[KeySupport, ...]] = (
     *_top_level_rows(),
     *_container_rows(),
     *_lifecycle_rows(),
@@ -460,11 +466,11 @@ ROWS: Final[tuple[Row, ...]] = (
     *_deploy_rows(),
     *_network_rows(),
     *_mount_rows(),
-    Row("x-dray", executors=(Executor.LOADER,), reason="what dray adds to Compose"),
-    *_x_dray_rows("x-dray", PROJECT_WORDS),
-    Row(_SERVICE + "x-dray", executors=(Executor.LOADER,), reason="what dray adds"),
-    *_x_dray_rows(_SERVICE + "x-dray", SERVICE_WORDS),
-    Row(
+    KeySupport("x-dray", executors=(Executor.LOADER,), reason="what dray adds to Compose"),
+    *_x_dray_rows("x-dray", PROJECT_KEYS),
+    KeySupport(_SERVICE + "x-dray", executors=(Executor.LOADER,), reason="what dray adds"),
+    *_x_dray_rows(_SERVICE + "x-dray", SERVICE_KEYS),
+    KeySupport(
         _SERVICE + "x-ports",
         executors=(Executor.INGRESS,),
         reason="Uncloud's form of x-dray.ingress; with @host, of ports in mode host",
@@ -473,20 +479,20 @@ ROWS: Final[tuple[Row, ...]] = (
 """Every key, in the order of the document."""
 
 
-def _supported_values(path: str, values: str, *executors: Executor, key: str = "") -> ValueRow:
-    return ValueRow(path, tuple(values.split()), Row(path, executors=executors), key)
+def _supported_values(path: str, values: str, *executors: Executor, key: str = "") -> ValueSupport:
+    return ValueSupport(path, tuple(values.split()), KeySupport(path, executors=executors), key)
 
 
 def _refused_values(
     path: str, values: str, reason: str, instead: str, *, key: str = "", is_vital: bool = False
-) -> ValueRow:
-    row = Row(path, Treatment.REFUSED, (), reason, instead, (), is_vital)
-    return ValueRow(path, tuple(values.split()), row, key)
+) -> ValueSupport:
+    row = KeySupport(path, Treatment.REFUSED, (), reason, instead, (), is_vital)
+    return ValueSupport(path, tuple(values.split()), row, key)
 
 
 _ONE_GPU: Final = "without a number, a container gets one GPU"
 
-VALUE_ROWS: Final[tuple[ValueRow, ...]] = (
+VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
     _supported_values(_SERVICE + "deploy.mode", "global", Executor.RECONCILE_GLOBAL),
     _supported_values(_SERVICE + "deploy.mode", "replicated-job global-job", Executor.JOBS),
     _supported_values(_SERVICE + "deploy.endpoint_mode", "dnsrr", Executor.DISCOVERY),
@@ -511,10 +517,10 @@ VALUE_ROWS: Final[tuple[ValueRow, ...]] = (
         "name a service of the file, or use a network",
         is_vital=True,
     ),
-    ValueRow(
+    ValueSupport(
         _SERVICE + "network_mode",
         ("*",),
-        Row(
+        KeySupport(
             _SERVICE + "network_mode",
             executors=(Executor.NETWORK,),
             reason="the network of that name, as an external one under `networks:`",
@@ -545,9 +551,11 @@ VALUE_ROWS: Final[tuple[ValueRow, ...]] = (
         key="type",
     ),
     *(
-        ValueRow(path, ("-1", "all"), Row(path, Treatment.MEANINGLESS, (), _ONE_GPU), "count")
+        ValueSupport(
+            path, ("-1", "all"), KeySupport(path, Treatment.MEANINGLESS, (), _ONE_GPU), "count"
+        )
         for path in (_SERVICE + "gpus[]", _SERVICE + "deploy.resources.reservations.devices[]")
     ),
-    *PROTECTING,
+    *NETWORK_SECURITY_ROWS,
 )
 """Values that need another executor than their key, or are rejected; the first match wins."""

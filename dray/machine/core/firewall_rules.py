@@ -9,9 +9,9 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-__all__ = ["TOOLS", "closed_ports", "closing_chains", "open_ports"]
+__all__ = ["FIREWALL_TOOLS", "closed_ports", "default_drop_chains", "open_ports_command"]
 
-TOOLS: Final = ("ufw", "firewalld")
+FIREWALL_TOOLS: Final = ("ufw", "firewalld")
 # "7400:7401/tcp  ALLOW  192.0.2.0/24", "Anywhere on eth1  ALLOW IN  Anywhere"; not of IPv6.
 _UFW_RULE: Final = re.compile(
     r"^(?:\S+ )?(Anywhere|[\d,:]+)(?:/(tcp|udp))?(?: on \S+)? +(?:ALLOW|LIMIT)(?! OUT| FWD)",
@@ -20,9 +20,9 @@ _UFW_RULE: Final = re.compile(
 _FIREWALLD_PORT: Final = re.compile(r"([\d-]+)/(tcp|udp)")
 
 
-def open_ports(ports: Iterable[str], tools: tuple[str, ...] = ()) -> str:
+def open_ports_command(ports: Iterable[str], tools: tuple[str, ...] = ()) -> str:
     """Return the commands that open ports, for these tools; none: for all."""
-    return "; ".join(_open_commands(tuple(ports), tools or TOOLS))
+    return "; ".join(_open_commands(tuple(ports), tools or FIREWALL_TOOLS))
 
 
 def _open_commands(ports: tuple[str, ...], tools: tuple[str, ...]) -> Iterator[str]:
@@ -45,7 +45,7 @@ def closed_ports(ports: Iterable[str], tool: str, said: str) -> tuple[str, ...]:
 
     Args:
         ports: The ports.
-        tool: One of `TOOLS`.
+        tool: One of `FIREWALL_TOOLS`.
         said: What `ufw status` or `firewall-cmd --list-ports` printed.
     """
     rules = (_UFW_RULE if tool == "ufw" else _FIREWALLD_PORT).findall(said)
@@ -66,7 +66,7 @@ def _rule_allows(numbers: str, protocol: str, port: str) -> bool:
     return any(int(first[0]) <= int(number) <= int(first[-1]) for first in ends)
 
 
-def closing_chains(ruleset: str, hook: str) -> tuple[str, ...]:
+def default_drop_chains(ruleset: str, hook: str) -> tuple[str, ...]:
     """Return the chains with the policy drop, such as "inet filter input".
 
     iptables' own are left out, as dray adds its accepts there. A drop in another table holds

@@ -11,13 +11,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
-__all__ = ["MachineRoute", "collisions", "range_conflicts", "static_conflicts"]
+__all__ = ["HostRoute", "collisions", "range_conflicts", "static_conflicts"]
 
 _Network: TypeAlias = "ipaddress.IPv4Network | ipaddress.IPv6Network"
 
 
 @dataclass(frozen=True, slots=True)
-class MachineRoute:
+class HostRoute:
     """A route of the host.
 
     Attributes:
@@ -33,7 +33,7 @@ class MachineRoute:
 
 def range_conflicts(
     ranges: Sequence[str],
-    routes: Iterable[MachineRoute],
+    routes: Iterable[HostRoute],
     *,
     own_devices: frozenset[str],
     peers: Iterable[str] = (),
@@ -75,8 +75,8 @@ def range_conflicts(
 
 
 def collisions(
-    ranges: Iterable[str], routes: Iterable[MachineRoute], *, own_devices: frozenset[str]
-) -> Iterator[tuple[MachineRoute, str]]:
+    ranges: Iterable[str], routes: Iterable[HostRoute], *, own_devices: frozenset[str]
+) -> Iterator[tuple[HostRoute, str]]:
     """Yield each conflicting route with the range that it overlaps; see `range_conflicts`."""
     wanted = [ipaddress.ip_network(text) for text in ranges]
     for route in routes:
@@ -88,7 +88,7 @@ def collisions(
                 yield route, str(one)
 
 
-def static_conflicts(addresses: Iterable[str], routes: Iterable[MachineRoute]) -> tuple[str, ...]:
+def static_conflicts(addresses: Iterable[str], routes: Iterable[HostRoute]) -> tuple[str, ...]:
     """Return a sentence for every service's address that lies in a network of the host.
 
     This host's containers would no longer reach the neighbour with that address. Routes to a router
@@ -112,7 +112,7 @@ def static_conflicts(addresses: Iterable[str], routes: Iterable[MachineRoute]) -
     )
 
 
-def _collides(destination: _Network, wanted: _Network, route: MachineRoute) -> bool:
+def _collides(destination: _Network, wanted: _Network, route: HostRoute) -> bool:
     if destination.version != wanted.version or not destination.overlaps(wanted):
         return False
     is_inside = destination.prefixlen >= wanted.prefixlen

@@ -1,6 +1,6 @@
 """Reconciles stored task states with the engine's containers after a daemon restart.
 
-`adopted` turns the engine's state into events of the task state machine, so a daemon that was
+`adopt_task` turns the engine's state into events of the task state machine, so a daemon that was
 killed between any two steps resumes there: running containers are left alone, and exits are handled
 as if the daemon had seen them. The module is pure.
 """
@@ -19,7 +19,7 @@ from dray.node.agent.core.task import (
     START_DEADLINE_S,
     ContainerEnded,
     ContainerGone,
-    HealthSeen,
+    HealthObserved,
     Now,
     TaskRules,
     TaskState,
@@ -28,12 +28,12 @@ from dray.node.agent.core.task import (
 from dray.node.runtime.interface import Container, ContainerState
 
 __all__ = [
-    "adopted",
-    "ended_event",
+    "adopt_task",
     "foreign_reason",
     "is_newer",
+    "make_exit_event",
     "newest_containers",
-    "with_current_clock",
+    "rebase_monotonic_times",
 ]
 
 NUMBER_MAX: Final = 2**31 - 1  # of an attempt or a slot: an int32 in reports to the leader
@@ -92,7 +92,7 @@ def _attempt_number(container: Container) -> int:
     return container.identity.attempt if container.identity is not None else 0
 
 
-def adopted(
+def adopt_task(
     state: TaskState | None,
     container: Container | None,
     rules: TaskRules,
@@ -113,7 +113,7 @@ def adopted(
     """
     if state is None:
         return None if container is None else _state_from_container(container, now)
-    state = with_current_clock(state, now)
+    state = rebase_monotonic_times(state, now)
     if container is not None and _attempt_number(container) > state.attempt:
         reconstructed = _state_from_container(container, now)
         state = replace(reconstructed, is_wanted=state.is_wanted, ends_unix_s=state.ends_unix_s)
@@ -122,7 +122,7 @@ def adopted(
     if container.state is ContainerState.EXITED:
         if state.state is AttemptState.CREATING:  # a start does not wait for the disk
             state = replace(state, state=AttemptState.STARTING)
-        ended = replace(ended_event(container, is_reboot=is_reboot), has_lapsed=has_lapsed)
+        ended = replace(make_exit_event(container, is_reboot=is_reboot), has_lapsed=has_lapsed)
         return step(replace(state, container_id=container.container_id), ended, rules, now)
     return _adopt_live_container(state, container, rules, now)
 
@@ -132,7 +132,7 @@ def is_newer(container: Container | None, state: TaskState) -> bool:
     return container is not None and _attempt_number(container) > state.attempt
 
 
-def with_current_clock(state: TaskState, now: Now) -> TaskState:
+def rebase_monotonic_times(state: TaskState, now: Now) -> TaskState:
     """Return the state with monotonic times of this boot, computed from wall-clock times."""
     wait_s = max(0.0, state.next_attempt_unix_s - now.unix_s) if state.next_attempt_unix_s else 0.0
     wait_until_at_s = math.inf if state.is_asleep else now.at_s + min(wait_s, BACKOFF_MAX_S)
@@ -174,11 +174,11 @@ def _adopt_live_container(
     """Return the state updated from the container of its attempt, which has not ended."""
     state = replace(state, container_id=container.container_id)
     if container.health is not Health.NONE and container.state is not ContainerState.PAUSED:
-        return step(state, HealthSeen(container.health, container.check_failure), rules, now)
+        return step(state, HealthObserved(container.health, container.check_failure), rules, now)
     return state
 
 
-def ended_event(container: Container, *, is_reboot: bool = False) -> ContainerEnded:
+def make_exit_event(container: Container, *, is_reboot: bool = False) -> ContainerEnded:
     """Return the state machine event for a container's exit."""
     return ContainerEnded(
         container.exit_code,

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from dray.anonymous_volumes import TASK_ID_LENGTH, AnonymousKey, parse_anonymous_key
 from dray.model import ContainerSpec, Mount, MountKind, string_map
-from dray.node.agent.core.container_request import Work
+from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     LABEL_VOLUME_KEY,
@@ -44,7 +44,7 @@ def anonymous_targets(
     return sorted(own | (declared - taken))
 
 
-def inherited(work: Work, target: str, volumes: Iterable[Volume]) -> str:
+def inherited(work: AttemptSpec, target: str, volumes: Iterable[Volume]) -> str:
     """Return the name of the volume that the slot used last at a path; empty: there is none.
 
     A global service has one task on a node, whatever the number of its slot.
@@ -62,7 +62,7 @@ def inherited(work: Work, target: str, volumes: Iterable[Volume]) -> str:
     return candidates[-1].name if candidates else ""
 
 
-def new_volume(work: Work, target: str) -> VolumeRequest:
+def new_volume(work: AttemptSpec, target: str) -> VolumeRequest:
     """Return the volume to create for a path. A repeated step gets the same name."""
     slot = work.task.slot
     labels = {

@@ -26,14 +26,14 @@ from dray.node.agent.core.task import TaskState
 __all__ = [
     "TASKS_MAX",
     "AssignedTasks",
+    "AssignmentContext",
     "Change",
-    "Held",
-    "NotAccepted",
-    "Refusing",
+    "RejectedAssignment",
+    "RejectionKind",
     "accept",
-    "change_to",
-    "unmet",
-    "without_earlier_jobs",
+    "diff_assignment",
+    "drop_unrelated_jobs",
+    "find_unmet_dependency",
 ]
 
 TASKS_MAX: Final = 508  # tasks of a node: the usable addresses of its /23 subnet
@@ -72,7 +72,7 @@ class AssignedTasks:
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class AssignmentContext:
     """The node's state when an assignment arrives.
 
     Attributes:
@@ -88,7 +88,7 @@ class Held:
     specs: tuple[TaskSpecEntry, ...] = ()
 
 
-class Refusing(enum.Enum):
+class RejectionKind(enum.Enum):
     """Why an assignment is refused."""
 
     WRONG_CLUSTER = 1
@@ -101,34 +101,35 @@ class Refusing(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class NotAccepted:
+class RejectedAssignment:
     """A rejected assignment; the previous one stays in force. `reason` is for users."""
 
-    kind: Refusing
+    kind: RejectionKind
     reason: str
 
 
 def accept(
-    held: Held, assignment: Assignment, projects: Iterable[ProjectParts]
-) -> AssignedTasks | NotAccepted:
+    held: AssignmentContext, assignment: Assignment, projects: Iterable[ProjectParts]
+) -> AssignedTasks | RejectedAssignment:
     """Return the tasks of an assignment if it replaces the current one, or why it does not.
 
     One with the same (epoch, mod revision) is accepted again: a new stream repeats it. The specs
     that the message lacks are taken from the stream's earlier messages and from the current tasks.
     """
     if assignment.cluster_id != held.cluster_id:
-        return NotAccepted(Refusing.WRONG_CLUSTER, "it is for another cluster")
+        return RejectedAssignment(RejectionKind.WRONG_CLUSTER, "it is for another cluster")
     if assignment.node_id != held.node_id:
-        return NotAccepted(Refusing.WRONG_NODE, f"it is for node {assignment.node_id}")
+        return RejectedAssignment(RejectionKind.WRONG_NODE, f"it is for node {assignment.node_id}")
     if held.assigned is not None and assignment.version < held.assigned.assignment.version:
         current = _format_version(held.assigned.assignment)
-        return NotAccepted(
-            Refusing.OLD,
+        return RejectedAssignment(
+            RejectionKind.OLD,
             f"it is from {_format_version(assignment)}; the current one is from {current}",
         )
     if len(assignment.tasks) > TASKS_MAX:
-        return NotAccepted(
-            Refusing.TOO_LARGE, f"it has {len(assignment.tasks)} tasks, the limit is {TASKS_MAX}"
+        return RejectedAssignment(
+            RejectionKind.TOO_LARGE,
+            f"it has {len(assignment.tasks)} tasks, the limit is {TASKS_MAX}",
         )
     known = _known_specs(held, assignment)
     needed = sorted({(t.slot.service_key, t.service_revision) for t in assignment.tasks})
@@ -137,8 +138,8 @@ def accept(
         (service, revision), count = missing[0], len(missing)
         more = f" and {count - 1} more" if count > 1 else ""
         name = f"{service.project}/{service.service}"
-        return NotAccepted(
-            Refusing.SPEC_MISSING, f"revision {revision} of {name}{more} was never sent"
+        return RejectedAssignment(
+            RejectionKind.SPEC_MISSING, f"revision {revision} of {name}{more} was never sent"
         )
     complete = Assignment(
         assignment.cluster_id,
@@ -156,7 +157,7 @@ def _format_version(assignment: Assignment) -> str:
     return f"epoch {epoch.generation}/{epoch.create_revision}, revision {assignment.mod_revision}"
 
 
-def _known_specs(held: Held, assignment: Assignment) -> dict[_Revision, TaskSpecEntry]:
+def _known_specs(held: AssignmentContext, assignment: Assignment) -> dict[_Revision, TaskSpecEntry]:
     """Return all known specs; those of the message take precedence."""
     before = held.assigned.assignment.specs if held.assigned is not None else ()
     all_specs = (*before, *held.specs, *assignment.specs)
@@ -185,7 +186,7 @@ class Change:
     forget: tuple[TaskId, ...] = ()
 
 
-def change_to(
+def diff_assignment(
     assigned: AssignedTasks,
     before: AssignedTasks | None,
     known: Mapping[TaskId, TaskState],
@@ -226,7 +227,7 @@ def change_to(
 # ---- dependencies --------------------------------------------------------------------------------
 
 
-def without_earlier_jobs(
+def drop_unrelated_jobs(
     dependencies: Iterable[Dependency], task: TaskState, local: Mapping[ServiceKey, list[TaskState]]
 ) -> list[Dependency]:
     """Return an attempt's dependencies, without jobs that were not assigned along with it.
@@ -251,7 +252,7 @@ def without_earlier_jobs(
     ]
 
 
-def unmet(
+def find_unmet_dependency(
     dependencies: Iterable[Dependency], project: str, local: Mapping[ServiceKey, list[TaskState]]
 ) -> str:
     """Describe the dependency that a task still waits for on this node; empty if none.

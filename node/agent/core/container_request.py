@@ -41,24 +41,24 @@ from dray.node.runtime.interface import (
 from dray.templates.swarm import NO_STACK, service_id, service_name
 
 __all__ = [
+    "AttemptSpec",
     "FileRequest",
-    "Work",
     "attempt_name",
     "container_name",
     "container_request",
     "device_requests",
     "file_requests",
-    "own_network",
+    "make_placeholder_attempt",
+    "non_cluster_network",
     "registry_of",
     "services_shared_with",
-    "unexplained_work",
 ]
 
 _SERVICE_MODE: Final = "service:"
 
 
 @dataclass(frozen=True, slots=True)
-class Work:
+class AttemptSpec:
     """One attempt of one task, with everything that it refers to.
 
     Attributes:
@@ -96,7 +96,7 @@ class Work:
         return self.entry.is_job or self.task.slot.project == NO_STACK
 
 
-def container_name(work: Work) -> str:
+def container_name(work: AttemptSpec) -> str:
     """Return the Docker name of an attempt's container.
 
     It depends on the attempt alone, so that a container made just before the daemon was killed is
@@ -111,13 +111,13 @@ def attempt_name(task_id: TaskId, slot: SlotKey, attempt: int) -> str:
     return f"dray-{label}-{task_id[:10]}-{attempt}"
 
 
-def unexplained_work(
+def make_placeholder_attempt(
     cluster_id: ClusterId, node_name: str, task_id: TaskId, slot: SlotKey, attempt: int
-) -> Work:
+) -> AttemptSpec:
     """Return a placeholder for an attempt with an unknown spec; enough to stop its container."""
     nothing = TaskTemplate(ContainerSpec(ImageOptions("")))
     revision = ServiceRevision(0)
-    return Work(
+    return AttemptSpec(
         cluster_id,
         node_name,
         TaskAssignment(task_id, slot, revision, NO_EPOCH, stop=True),
@@ -127,13 +127,15 @@ def unexplained_work(
     )
 
 
-def services_shared_with(work: Work) -> tuple[ServiceKey, ...]:
+def services_shared_with(work: AttemptSpec) -> tuple[ServiceKey, ...]:
     """Return the services whose containers share a network, PID or IPC namespace with this one."""
     project = work.task.slot.project
     return tuple(ServiceKey(project, name) for name in work.entry.template.lenders)
 
 
-def own_network(work: Work, shared: Mapping[ServiceKey, str]) -> ContainerNetwork | None:
+def non_cluster_network(
+    work: AttemptSpec, shared: Mapping[ServiceKey, str]
+) -> ContainerNetwork | None:
     """Return the network of a container outside the cluster's network; None: it is inside.
 
     Args:
@@ -156,7 +158,7 @@ def own_network(work: Work, shared: Mapping[ServiceKey, str]) -> ContainerNetwor
 
 
 def container_request(
-    work: Work,
+    work: AttemptSpec,
     network: ContainerNetwork,
     *,
     mounts: tuple[Mount, ...],
@@ -208,7 +210,7 @@ def container_request(
     )
 
 
-def _swarm_labels(work: Work) -> dict[str, str]:
+def _swarm_labels(work: AttemptSpec) -> dict[str, str]:
     """Return the labels by which dashboards and log collectors of Docker Swarm know containers."""
     slot = work.task.slot
     service = service_name(slot.project, slot.service)
@@ -247,14 +249,14 @@ def device_requests(
     return tuple(named)
 
 
-def _resolve_namespace_mode(mode: str, work: Work, shared: Mapping[ServiceKey, str]) -> str:
+def _resolve_namespace_mode(mode: str, work: AttemptSpec, shared: Mapping[ServiceKey, str]) -> str:
     if not mode.startswith(_SERVICE_MODE):
         return mode
     service = ServiceKey(work.task.slot.project, mode.removeprefix(_SERVICE_MODE))
     return f"container:{shared[service]}"
 
 
-def _environment(work: Work) -> dict[str, str]:
+def _environment(work: AttemptSpec) -> dict[str, str]:
     """Return the `DRAY_…` variables of a container."""
     task, slot = work.task, work.task.slot
     epoch, revision = work.version
@@ -279,7 +281,7 @@ class FileRequest:
     mount: FileMount
 
 
-def file_requests(work: Work) -> tuple[FileRequest, ...] | Refused:
+def file_requests(work: AttemptSpec) -> tuple[FileRequest, ...] | Refused:
     """Return the files that an attempt needs; refused if the leader did not send one."""
     container = work.entry.template.container
     known = {(ref.kind, ref.key): ref for ref in work.parts.contents}

@@ -12,7 +12,7 @@ from dray.node.interfaces import NetworkConfig, NetworkPeer
 
 __all__ = [
     "SUBNET_FACT",
-    "is_anybody_there",
+    "has_other_members",
     "network_config",
     "peers_of",
     "remembered_peers",
@@ -48,7 +48,7 @@ def peers_of(view: FactView, own: NodeId) -> tuple[NetworkPeer, ...]:
     return tuple(sorted(peers, key=lambda peer: peer.node_id))
 
 
-def is_anybody_there(view: FactView) -> bool:
+def has_other_members(view: FactView) -> bool:
     """Return whether gossip knows a member besides this node."""
     return sum(1 for _ in view.members()) > 1
 

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from dray.node.agent.core.container_request import Work
+from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.runtime.interface import Refusal, Refused
-from dray.templates.swarm import Mistakes, Placeholders, fill_container, fill_volume
+from dray.templates.swarm import Placeholders, TemplateProblems, fill_container, fill_volume
 
 __all__ = ["placeholders", "with_placeholders"]
 
@@ -21,7 +21,7 @@ _UNAME_ARCHITECTURES: Final[Mapping[str, str]] = {
 }
 
 
-def placeholders(work: Work, platform: str) -> Placeholders:
+def placeholders(work: AttemptSpec, platform: str) -> Placeholders:
     """Return the values of the placeholders for a task.
 
     Args:
@@ -42,7 +42,7 @@ def placeholders(work: Work, platform: str) -> Placeholders:
     )
 
 
-def with_placeholders(work: Work, values: Placeholders) -> Work | Refused:
+def with_placeholders(work: AttemptSpec, values: Placeholders) -> AttemptSpec | Refused:
     """Return an attempt with the placeholders of its container and volumes filled in.
 
     The leader lists a volume as creatable by the name that the file gives it when each task that
@@ -51,7 +51,7 @@ def with_placeholders(work: Work, values: Placeholders) -> Work | Refused:
     template = work.entry.template
     if not template.container.placeholders:
         return work
-    mistakes: Mistakes = {}
+    mistakes: TemplateProblems = {}
     container = fill_container(template.container, values, mistakes)
     mounted = {mount.source for mount in container.mounts}
     volumes = tuple(

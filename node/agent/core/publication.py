@@ -23,14 +23,14 @@ from dray.model import (
 )
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.task import TaskState
-from dray.node.dns.core.zone import Asker
+from dray.node.dns.core.zone import DnsClient
 
-__all__ = ["askers", "endpoint_of", "is_returning", "is_served", "service_facts"]
+__all__ = ["endpoint_of", "is_restarting_soon", "is_served", "list_dns_clients", "service_facts"]
 
 _EXPOSED: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
 _PORTS_MAX: Final = 64  # ports of one endpoint that are published
 _SERVING_STATES: Final = (AttemptState.RUNNING, AttemptState.STOPPING)
-SOON_S: Final = 1.0  # a TCP client retransmits its SYN after this time
+RESTART_SOON_S: Final = 1.0  # a TCP client retransmits its SYN after this time
 FAILURES_MAX: Final = 3  # consecutive ones, after which the endpoint is no longer kept
 
 
@@ -53,7 +53,7 @@ def service_facts(
         if newest is None or newest.service_revision < entry.service_revision:
             entries[entry.service] = entry
         state = by_id.get(task.task_id)
-        if state is not None and (is_served(state) or is_returning(state)):
+        if state is not None and (is_served(state) or is_restarting_soon(state)):
             parts = assigned.parts(task.slot.project)
             endpoints[entry.service].append(endpoint_of(task, entry, parts, state, node_address))
     return {
@@ -76,7 +76,7 @@ def is_served(state: TaskState) -> bool:
     return state.state in _SERVING_STATES and bool(state.container_id)
 
 
-def is_returning(state: TaskState) -> bool:
+def is_restarting_soon(state: TaskState) -> bool:
     """Return whether a task's container has exited and its replacement is about to start.
 
     It gets the same address, so a client that finds no other endpoint can wait for it instead of
@@ -87,19 +87,23 @@ def is_returning(state: TaskState) -> bool:
     if state.is_asleep:
         return True
     if state.is_ended:
-        return 0.0 < state.next_attempt_unix_s <= state.since_unix_s + SOON_S
+        return 0.0 < state.next_attempt_unix_s <= state.since_unix_s + RESTART_SOON_S
     return state.attempt > 1 and state.state < AttemptState.RUNNING and not state.reason
 
 
-def askers(assigned: AssignedTasks, states: Iterable[TaskState]) -> Mapping[str, Asker]:
+def list_dns_clients(
+    assigned: AssignedTasks, states: Iterable[TaskState]
+) -> Mapping[str, DnsClient]:
     """Return the node's DNS clients by address, before their endpoints are published.
 
     Args:
         assigned: The node's assigned tasks.
         states: Its tasks.
     """
-    clients: dict[str, Asker] = {}
-    of_revision: dict[tuple[ServiceKey, ServiceRevision], Asker] = {}  # the same for all replicas
+    clients: dict[str, DnsClient] = {}
+    of_revision: dict[
+        tuple[ServiceKey, ServiceRevision], DnsClient
+    ] = {}  # the same for all replicas
     for state in states:
         task = assigned.tasks.get(state.task_id)
         if task is None or not state.address or state.is_ended:
@@ -112,14 +116,14 @@ def askers(assigned: AssignedTasks, states: Iterable[TaskState]) -> Mapping[str,
     return clients
 
 
-def _dns_client(assigned: AssignedTasks, task: TaskAssignment) -> Asker:
+def _dns_client(assigned: AssignedTasks, task: TaskAssignment) -> DnsClient:
     project, template = task.slot.project, assigned.entry(task).template
     names = {network.key: network.name for network in assigned.parts(project).networks}
     networks = frozenset(
         names.get(attachment.network, attachment.network) for attachment in template.networks
     )
     links = sorted((link.alias, ServiceKey(project, link.service)) for link in template.links)
-    return Asker(project, networks, tuple(links), has_servers=bool(template.container.dns))
+    return DnsClient(project, networks, tuple(links), has_servers=bool(template.container.dns))
 
 
 def _static_addresses(entry: TaskSpecEntry, parts: ProjectParts) -> tuple[tuple[str, str], ...]:

@@ -14,19 +14,19 @@ from dray.model import AttemptState, RestartCondition, RestartPolicy
 __all__ = [
     "DELAY_MAX_S",
     "DELAY_MIN_S",
-    "ENDS_KEPT_MAX",
-    "RAN_WELL_AFTER_S",
+    "EXITS_KEPT_MAX",
+    "STABLE_AFTER_S",
     "GiveUp",
     "RestartIn",
-    "ends_in_window",
-    "ran_well",
-    "restart_after",
+    "decide_restart",
+    "exits_in_window",
+    "has_run_stably",
 ]
 
 DELAY_MAX_S: Final = 60.0  # Docker's own cap; a longer delay of the policy is kept
 DELAY_MIN_S: Final = 0.1  # Docker's own first pause
-RAN_WELL_AFTER_S: Final = 10.0  # Docker's own measure of a successful start
-ENDS_KEPT_MAX: Final = 200  # of one task; a policy's limit of attempts is below
+STABLE_AFTER_S: Final = 10.0  # Docker's own measure of a successful start
+EXITS_KEPT_MAX: Final = 200  # of one task; a policy's limit of attempts is below
 _DOUBLINGS_MAX: Final = 16
 
 
@@ -44,7 +44,7 @@ class GiveUp:
     reason: str = ""
 
 
-def restart_after(
+def decide_restart(
     policy: RestartPolicy,
     state: AttemptState,
     *,
@@ -82,7 +82,7 @@ def restart_after(
             pass
         case _:
             assert_never(policy.condition)
-    if policy.attempts_max is not None and ends > min(policy.attempts_max, ENDS_KEPT_MAX - 1):
+    if policy.attempts_max is not None and ends > min(policy.attempts_max, EXITS_KEPT_MAX - 1):
         within = f" within {policy.window_s:g} s" if policy.window_s > 0 else ""
         count = "once" if policy.attempts_max == 1 else f"{policy.attempts_max} times"
         return GiveUp(f"it was restarted {count}{within}, the limit of its policy")
@@ -103,15 +103,15 @@ def _backoff_s(policy: RestartPolicy, state: AttemptState, failures: int) -> flo
     return float(min(first_s * 2.0 ** min(failures - 1, _DOUBLINGS_MAX), most_s))
 
 
-def ran_well(policy: RestartPolicy, ran_s: float) -> bool:
+def has_run_stably(policy: RestartPolicy, ran_s: float) -> bool:
     """Return whether a container that ran this long counts as successfully started."""
-    return ran_s >= max(policy.window_s, RAN_WELL_AFTER_S)
+    return ran_s >= max(policy.window_s, STABLE_AFTER_S)
 
 
-def ends_in_window(
+def exits_in_window(
     policy: RestartPolicy, ends_unix_s: tuple[float, ...], now_unix_s: float
 ) -> tuple[float, ...]:
-    """Return the exit times that still count, oldest first, at most `ENDS_KEPT_MAX`."""
+    """Return the exit times that still count, oldest first, at most `EXITS_KEPT_MAX`."""
     if policy.window_s > 0:
         ends_unix_s = tuple(at for at in ends_unix_s if at > now_unix_s - policy.window_s)
-    return ends_unix_s[-ENDS_KEPT_MAX:]
+    return ends_unix_s[-EXITS_KEPT_MAX:]

@@ -27,7 +27,7 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final, TypeAlias
 
-from dray.crash_loops import after_run
+from dray.crash_loops import record_run
 from dray.model import (
     ASLEEP_UNTIL_UNIX_S,
     TERMINAL_ATTEMPT_STATES,
@@ -40,12 +40,12 @@ from dray.model import (
 )
 from dray.names import TaskId
 from dray.node.agent.core.restarts import (
-    ENDS_KEPT_MAX,
+    EXITS_KEPT_MAX,
     GiveUp,
     RestartIn,
-    ends_in_window,
-    ran_well,
-    restart_after,
+    decide_restart,
+    exits_in_window,
+    has_run_stably,
 )
 from dray.node.runtime.core.signals import KILLED_EXIT_CODE, SIGNALLED_EXIT_CODE
 from dray.node.runtime.interface import Refusal, Refused
@@ -55,8 +55,10 @@ __all__ = [
     "REASON_LENGTH_MAX",
     "RETRY_DELAY_MAX_S",
     "START_DEADLINE_S",
+    "BecameIdle",
     "Command",
     "CommandKind",
+    "ConnectionArrived",
     "ContainerCreated",
     "ContainerEnded",
     "ContainerGone",
@@ -64,14 +66,12 @@ __all__ = [
     "ContainerStopped",
     "DeadlinePassed",
     "Event",
-    "HealthSeen",
+    "HealthObserved",
     "HookFailed",
+    "HostShuttingDown",
     "ImageReady",
     "ImageSourceChanged",
-    "MachineStops",
-    "NobodyConnects",
     "Now",
-    "SomebodyConnects",
     "StepFailed",
     "StepRefused",
     "StopCause",
@@ -82,8 +82,8 @@ __all__ = [
     "attempt_report",
     "command",
     "end_reason",
-    "pause_after",
-    "returns_at_once",
+    "restart_delay_after",
+    "restarts_immediately",
     "step",
 ]
 
@@ -195,7 +195,7 @@ class ContainerGone:
 
 
 @dataclass(frozen=True, slots=True)
-class HealthSeen:
+class HealthObserved:
     """The result of its health check, and how it failed."""
 
     health: Health
@@ -208,17 +208,17 @@ class ContainerStopped:
 
 
 @dataclass(frozen=True, slots=True)
-class NobodyConnects:
+class BecameIdle:
     """The container has had no connections for a while, and may be scaled to zero."""
 
 
 @dataclass(frozen=True, slots=True)
-class SomebodyConnects:
+class ConnectionArrived:
     """A client is connecting to a task that was scaled to zero."""
 
 
 @dataclass(frozen=True, slots=True)
-class MachineStops:
+class HostShuttingDown:
     """The host is about to reboot or power off."""
 
 
@@ -256,11 +256,11 @@ Event: TypeAlias = (
     | HookFailed
     | ContainerEnded
     | ContainerGone
-    | HealthSeen
+    | HealthObserved
     | ContainerStopped
-    | NobodyConnects
-    | SomebodyConnects
-    | MachineStops
+    | BecameIdle
+    | ConnectionArrived
+    | HostShuttingDown
     | StepRefused
     | StepFailed
     | DeadlinePassed
@@ -450,15 +450,17 @@ def step(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskStat
     return after
 
 
-def pause_after(state: TaskState, event: Event, rules: TaskRules, now: Now) -> float | None:
+def restart_delay_after(state: TaskState, event: Event, rules: TaskRules, now: Now) -> float | None:
     """Return how many seconds after an event the next attempt is due; None: none follows."""
     after = step(state, event, rules, now)
     return after.wait_until_at_s - now.at_s if after.next_attempt_unix_s else None
 
 
-def returns_at_once(state: TaskState, rules: TaskRules, now: Now) -> bool:
+def restarts_immediately(state: TaskState, rules: TaskRules, now: Now) -> bool:
     """Return whether the next attempt starts as soon as the container ends, however it does."""
-    return all(pause_after(state, ContainerEnded(code), rules, now) == 0.0 for code in (0, 1))
+    return all(
+        restart_delay_after(state, ContainerEnded(code), rules, now) == 0.0 for code in (0, 1)
+    )
 
 
 def _enter(state: TaskState, to: AttemptState, now: Now, reason: str = "") -> TaskState:
@@ -547,12 +549,12 @@ def _enter_stopping(state: TaskState, cause: StopCause, now: Now, reason: str = 
 
 
 def _on_host_shutdown(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
-    assert isinstance(event, MachineStops)
+    assert isinstance(event, HostShuttingDown)
     return _enter_stopping(state, StopCause.MACHINE, now, _RESTARTED)
 
 
 def _on_idle(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
-    assert isinstance(event, NobodyConnects)
+    assert isinstance(event, BecameIdle)
     return _enter_stopping(state, StopCause.IDLE, now, "nobody connects to it")
 
 
@@ -569,7 +571,7 @@ def _enter_sleep(state: TaskState, now: Now) -> TaskState:
 
 
 def _on_connection(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
-    assert isinstance(event, SomebodyConnects)
+    assert isinstance(event, ConnectionArrived)
     if not state.is_asleep:
         return state
     return replace(  # like one that has just ended: its address stays published
@@ -590,7 +592,7 @@ def _on_hook_failed(state: TaskState, event: Event, _rules: TaskRules, now: Now)
 
 
 def _on_health(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
-    assert isinstance(event, HealthSeen)
+    assert isinstance(event, HealthObserved)
     is_unhealthy = state.state is _Attempt.RUNNING and event.health is Health.UNHEALTHY
     if event.health is state.health and not (is_unhealthy and _stops_unhealthy(rules)):
         return state
@@ -736,12 +738,12 @@ def _end_attempt(
         is_passing: The cause is transient; so is every cause that is not the task's own.
     """
     ran_s = now.unix_s - state.started_unix_s if state.started_unix_s else 0.0
-    failures = 0 if not is_own or ran_well(rules.restart, ran_s) else state.failures + 1
-    ends = ends_in_window(rules.restart, state.ends_unix_s, now.unix_s)
+    failures = 0 if not is_own or has_run_stably(rules.restart, ran_s) else state.failures + 1
+    ends = exits_in_window(rules.restart, state.ends_unix_s, now.unix_s)
     if is_own:
-        ends = (*ends, now.unix_s)[-ENDS_KEPT_MAX:]
+        ends = (*ends, now.unix_s)[-EXITS_KEPT_MAX:]
     has_crashed = is_own and to is not _Attempt.REJECTED
-    runs_s = after_run(state.short_runs_s, ran_s, is_success=to is _Attempt.COMPLETED)
+    runs_s = record_run(state.short_runs_s, ran_s, is_success=to is _Attempt.COMPLETED)
     ended = replace(
         _enter(state, to, now, reason),
         ends_unix_s=ends,
@@ -751,7 +753,7 @@ def _end_attempt(
     )
     if not state.is_wanted:
         return ended
-    decision = restart_after(
+    decision = decide_restart(
         rules.restart,
         to,
         is_job=rules.is_job,
@@ -819,18 +821,18 @@ _TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _Handler]] = MappingProxy
         (_Attempt.CREATING, StepFailed): _on_step_failed,
         (_Attempt.CREATING, DeadlinePassed): _on_deadline,
         (_Attempt.CREATING, Wanted): _on_unwanted,
-        (_Attempt.CREATING, MachineStops): _on_host_shutdown,
+        (_Attempt.CREATING, HostShuttingDown): _on_host_shutdown,
         (_Attempt.STARTING, ContainerStarted): _on_started,
         (_Attempt.STARTING, HookFailed): _on_hook_failed,
-        (_Attempt.STARTING, HealthSeen): _on_health,
+        (_Attempt.STARTING, HealthObserved): _on_health,
         (_Attempt.STARTING, ContainerEnded): _on_exited,
         (_Attempt.STARTING, ContainerGone): _on_container_gone,
         (_Attempt.STARTING, StepRefused): _on_step_refused,
         (_Attempt.STARTING, StepFailed): _on_step_failed,
         (_Attempt.STARTING, DeadlinePassed): _on_deadline,
         (_Attempt.STARTING, Wanted): _on_unwanted,
-        (_Attempt.STARTING, MachineStops): _on_host_shutdown,
-        (_Attempt.RUNNING, HealthSeen): _on_health,
+        (_Attempt.STARTING, HostShuttingDown): _on_host_shutdown,
+        (_Attempt.RUNNING, HealthObserved): _on_health,
         (_Attempt.RUNNING, ContainerEnded): _on_exited,
         (_Attempt.RUNNING, ContainerGone): _on_container_gone,
         (_Attempt.RUNNING, StepFailed): _on_step_failed,
@@ -839,14 +841,14 @@ _TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _Handler]] = MappingProxy
             StepRefused,
         ): _on_step_failed,  # it may run: only its end ends the attempt
         (_Attempt.RUNNING, Wanted): _on_unwanted,
-        (_Attempt.RUNNING, MachineStops): _on_host_shutdown,
-        (_Attempt.RUNNING, NobodyConnects): _on_idle,
+        (_Attempt.RUNNING, HostShuttingDown): _on_host_shutdown,
+        (_Attempt.RUNNING, BecameIdle): _on_idle,
         (_Attempt.STOPPING, ContainerStopped): _on_stopped,
         (_Attempt.STOPPING, StepFailed): _on_step_failed,
         (_Attempt.STOPPING, StepRefused): _on_step_failed,
         (_Attempt.STOPPING, Wanted): _on_unwanted_after_stop,
         (_Attempt.COMPLETED, Wanted): _on_unwanted_after_stop,
-        (_Attempt.COMPLETED, SomebodyConnects): _on_connection,
+        (_Attempt.COMPLETED, ConnectionArrived): _on_connection,
         (_Attempt.FAILED, Wanted): _on_unwanted_after_stop,
         (_Attempt.REJECTED, Wanted): _on_unwanted_after_stop,
         (_Attempt.COMPLETED, WaitOver): _next_attempt,

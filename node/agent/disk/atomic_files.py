@@ -10,12 +10,12 @@ from typing import Final
 from dray.atomic_files import write_file
 from dray.errors import FailedPrecondition
 
-__all__ = ["FILE_BYTES_MAX", "lock_folder", "make_folder", "read_file", "write_file"]
+__all__ = ["FILE_BYTES_MAX", "lock_directory", "make_directory", "read_file", "write_file"]
 
 FILE_BYTES_MAX: Final = 256 * 1024 * 1024  # 508 tasks of the largest services take 177 MB
 
 
-def make_folder(path: Path, mode: int = 0o700) -> None:
+def make_directory(path: Path, mode: int = 0o700) -> None:
     """Create a directory and its parents, if they are missing.
 
     Raises:
@@ -30,7 +30,7 @@ def make_folder(path: Path, mode: int = 0o700) -> None:
         ) from error
 
 
-def lock_folder(path: Path) -> int:
+def lock_directory(path: Path) -> int:
     """Lock a directory against other daemons; return the descriptor that holds the lock.
 
     The kernel releases the lock when the process ends.

@@ -14,13 +14,13 @@ from dray.node.agent.session.stream import Session
 from dray.node.certificate.files import Certificate
 from dray.tls import client_channel
 
-__all__ = ["peer_image"]
+__all__ = ["stream_peer_image"]
 
 COPY_TIMEOUT_S: Final = 3_600.0
 _NO_SOURCE: Final = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
 
 
-async def peer_image(
+async def stream_peer_image(
     session: Session, certificate: Certificate | None, task_id: TaskId, *, insecure: bool
 ) -> AsyncGenerator[bytes, None]:
     """Yield the archive of a task's image, on a connection that delays no assignment.

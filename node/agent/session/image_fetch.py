@@ -9,7 +9,7 @@ from typing import Final
 from dray.errors import DrayError, FailedPrecondition, NotFound, PermissionDenied, Unavailable
 from dray.images import registry_of
 from dray.model import ImageOptions
-from dray.node.runtime.core.logins import credentials_in
+from dray.node.runtime.core.logins import parse_credentials
 from dray.node.runtime.interface import (
     Pulled,
     PullProgress,
@@ -20,9 +20,9 @@ from dray.node.runtime.interface import (
 )
 from dray.views import ImageFetch
 
-__all__ = ["fetched"]
+__all__ = ["prefetch_image"]
 
-TOLD_EVERY_S: Final = 1.0
+PROGRESS_INTERVAL_S: Final = 1.0
 
 _PERMANENT_ERRORS: Final[dict[Refusal, type[DrayError]]] = {
     Refusal.IMAGE_NOT_FOUND: NotFound,
@@ -31,7 +31,7 @@ _PERMANENT_ERRORS: Final[dict[Refusal, type[DrayError]]] = {
 """Permanent errors: every node gets them until the user fixes the name or credentials."""
 
 
-async def fetched(runtime: Runtime, image: ImageFetch) -> AsyncGenerator[PullProgress, None]:
+async def prefetch_image(runtime: Runtime, image: ImageFetch) -> AsyncGenerator[PullProgress, None]:
     """Pull an image; yield the progress about once a second.
 
     Nothing is yielded when the image is on the node already.
@@ -60,7 +60,7 @@ async def fetched(runtime: Runtime, image: ImageFetch) -> AsyncGenerator[PullPro
             changed.clear()
             if newest:
                 yield newest.pop()
-                await asyncio.wait({pulling}, timeout=TOLD_EVERY_S)
+                await asyncio.wait({pulling}, timeout=PROGRESS_INTERVAL_S)
         outcome = pulling.result()
     finally:
         pulling.cancel()
@@ -72,7 +72,7 @@ async def fetched(runtime: Runtime, image: ImageFetch) -> AsyncGenerator[PullPro
 def _parse_credentials(image: ImageFetch) -> RegistryCredentials | None:
     if not image.auth:
         return None
-    login = credentials_in(image.auth, registry_of(image.reference))
+    login = parse_credentials(image.auth, registry_of(image.reference))
     if isinstance(login, Refused):
         raise _make_pull_error(image, login)
     return login

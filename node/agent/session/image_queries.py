@@ -9,7 +9,7 @@ from typing import Final
 
 from dray.errors import NotFound
 from dray.images import copy_reference, registry_of
-from dray.node.runtime.core.logins import credentials_in
+from dray.node.runtime.core.logins import parse_credentials
 from dray.node.runtime.interface import Refused, Runtime
 from dray.views import ImageInfo, ImageLookup, ImageQuery
 
@@ -42,7 +42,7 @@ async def inspect_images(runtime: Runtime, query: ImageQuery) -> AsyncGenerator[
 
 
 async def _resolve(runtime: Runtime, lookup: ImageLookup) -> ImageInfo:
-    login = credentials_in(lookup.auth, registry_of(lookup.reference)) if lookup.auth else None
+    login = parse_credentials(lookup.auth, registry_of(lookup.reference)) if lookup.auth else None
     if isinstance(login, Refused):
         return ImageInfo(problem=login.message)
     digest = await runtime.resolve_image(lookup.reference, login)

@@ -21,13 +21,13 @@ from dray.node.interfaces import Discovery
 from dray.retry import Backoff
 from dray.tasks import first_of
 
-__all__ = ["is_silent", "next_leader"]
+__all__ = ["is_host_silent", "next_leader"]
 
-LOOK_PAUSE_S: Final = 0.1  # view changes within this time are checked together
-ASK_AGAIN: Final = Backoff(first_s=0.25, max_s=8.0)  # after each round of the schedulers
+CHECK_INTERVAL_S: Final = 0.1  # view changes within this time are checked together
+RETRY_BACKOFF: Final = Backoff(first_s=0.25, max_s=8.0)  # after each round of the schedulers
 
 
-def is_silent(discovery: Discovery, host: str) -> bool:
+def is_host_silent(discovery: Discovery, host: str) -> bool:
     """Return whether the host at an address responds to nothing at all.
 
     Uses this node's own probe result or, without one, the reason for which peers declared it dead.
@@ -70,23 +70,23 @@ async def next_leader(
         await _wait_for_silence(discovery, leader.host, clock, is_quiet=False)
         await _wait_for_silence(discovery, leader.host, clock, is_quiet=True)
         rounds = 0
-        while is_silent(discovery, leader.host):
+        while is_host_silent(discovery, leader.host):
             for address in schedulers():
-                if address.host != leader.host and not is_silent(discovery, address.host):
+                if address.host != leader.host and not is_host_silent(discovery, address.host):
                     named = await ask(address)
                     if named is not None and named != leader:
                         return named
             rounds += 1
-            await clock.sleep(ASK_AGAIN.step_s(rounds))
+            await clock.sleep(RETRY_BACKOFF.step_s(rounds))
 
 
 async def _wait_for_silence(
     discovery: Discovery, host: str, clock: Clock, *, is_quiet: bool
 ) -> None:
-    """Wait until `is_silent` for a host equals `is_quiet`."""
+    """Wait until `is_host_silent` for a host equals `is_quiet`."""
     view = number = -1
-    while is_silent(discovery, host) is not is_quiet:
+    while is_host_silent(discovery, host) is not is_quiet:
         results = await first_of(discovery.wait_view(view), discovery.wait_evidence(number))
         view = results[0].sequence if 0 in results else view
         number = results.get(1, number)
-        await clock.sleep(LOOK_PAUSE_S)
+        await clock.sleep(CHECK_INTERVAL_S)

@@ -17,11 +17,11 @@ from typing import Final
 
 from dray.errors import FailedPrecondition
 from dray.node.runtime.interface import Container
-from dray.node.runtime.process_end import open_process
+from dray.node.runtime.process_exit import open_process
 
 __all__ = ["connection"]
 
-CONNECT_S: Final = 5.0
+CONNECT_TIMEOUT_S: Final = 5.0
 _CLONE_NEWNET: Final = 0x4000_0000  # CLONE_NEWNET of setns(2)
 _LOCAL: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 
@@ -57,7 +57,7 @@ async def _connect_socket(container: Container, port: int) -> socket.socket:
             sock = socket.socket(family, socket.SOCK_STREAM)  # reachable from the node as well
         sock.setblocking(False)
         try:
-            async with asyncio.timeout(CONNECT_S):
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await asyncio.get_running_loop().sock_connect(sock, (address, port))
         except (OSError, TimeoutError) as error:
             sock.close()

@@ -34,11 +34,11 @@ from dray.node.agent.agent import Agent
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.disk_format import Identity
 from dray.node.agent.logs import LogReader
-from dray.node.agent.session.image_fetch import fetched
+from dray.node.agent.session.image_fetch import prefetch_image
 from dray.node.agent.session.image_queries import inspect_images, read_image
 from dray.node.agent.session.port_forward import connection
 from dray.node.agent.session.reports import progress_of
-from dray.node.agent.session.storage import parts_of, removed
+from dray.node.agent.session.storage import remove_storage, split_storage_listing
 from dray.node.agent.session.stream import Connection
 from dray.node.certificate.files import Certificate
 from dray.node.dns.service import NodeDns
@@ -84,8 +84,8 @@ __all__ = ["RELAYS_MAX", "RelayParts", "Relays"]
 RELAYS_MAX: Final = 64  # relays of one node at once
 MEMBERS_MAX: Final = 1_000  # members in one message
 TERMINAL_SIGNALS: Final = {"SIGINT": b"\x03", "SIGQUIT": b"\x1c", "SIGTSTP": b"\x1a"}
-LINE_BYTES: Final = 100  # size of a line's message without the line
-END_WITHIN_S: Final = 5.0  # for the user's side to read the final message
+LINE_OVERHEAD_BYTES: Final = 100  # size of a line's message without the line
+CLOSE_TIMEOUT_S: Final = 5.0  # for the user's side to read the final message
 QUEUE_LINES_MAX: Final = 256  # lines that wait to be sent
 
 
@@ -191,7 +191,7 @@ class _Relay:
         try:
             await self._call.write(node_pb2.RelayRequest(end=end))
             await self._call.done_writing()
-            async with asyncio.timeout(END_WITHIN_S):
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 if self._reading is None:
                     await self._drain_input()
                 else:
@@ -230,10 +230,10 @@ class _Relay:
                 await self._connect(wanted)
             case OpenRelay(storage=StorageQuery() as asked):
                 listing = await self._parts.runtime.storage(with_sizes=asked.with_sizes)
-                for part in parts_of(listing):
+                for part in split_storage_listing(listing):
                     await self._send(storage=to_proto(part, node_pb2.StorageAnswer))
             case OpenRelay(remove_storage=StorageRemoval() as removal):
-                async for result in removed(self._parts.runtime, removal):
+                async for result in remove_storage(self._parts.runtime, removal):
                     await self._send(removed=to_proto(result, node_pb2.StorageRemoved))
             case OpenRelay(usage=UsageQuery() as asked_usage):
                 history = self._parts.usage.history(asked_usage)
@@ -299,7 +299,9 @@ class _Relay:
                 size_bytes = 0
                 while not queue.empty() and size_bytes < CHUNK_BYTES_MAX // 2:
                     last = items[-1]
-                    size_bytes += len(last.line) + LINE_BYTES if isinstance(last, LogLine) else 0
+                    size_bytes += (
+                        len(last.line) + LINE_OVERHEAD_BYTES if isinstance(last, LogLine) else 0
+                    )
                     items.append(queue.get_nowait())
                 is_over = items[-1] is None
                 await self._send_batch([item for item in items if isinstance(item, LogLine)])
@@ -487,7 +489,7 @@ class _Relay:
     # ---- images ----------------------------------------------------------------------------------
 
     async def _fetch(self, image: ImageFetch) -> None:
-        async with contextlib.aclosing(fetched(self._parts.runtime, image)) as pull:
+        async with contextlib.aclosing(prefetch_image(self._parts.runtime, image)) as pull:
             async for progress in pull:
                 message = to_proto(progress_of(image.reference, progress), node_pb2.PullProgress)
                 await self._send(pull=message)

@@ -41,7 +41,7 @@ from dray.node_messages import (
 )
 from dray.views import Orphan
 
-__all__ = ["Machine", "Reports", "Send", "progress_of"]
+__all__ = ["Reports", "Send", "UsageSource", "progress_of"]
 
 ATTEMPTS_PAUSE_S: Final = 0.02  # after a message; changes within this time are the next one
 EVIDENCE_PAUSE_S: Final = 0.02
@@ -54,7 +54,7 @@ Send = Callable[[Up], Awaitable[None]]
 """Sends one message to the leader."""
 
 
-class Machine(Protocol):
+class UsageSource(Protocol):
     """Provides the latest measurements of the host and its tasks."""
 
     def capacity(self) -> NodeCapacity:
@@ -78,7 +78,7 @@ class Reports:
         agent: Agent,
         discovery: Discovery,
         runtime: Runtime,
-        machine: Machine,
+        machine: UsageSource,
         faults: Faults,
         clock: Clock,
         requests: Callable[[], Sequence[RouteRequests]] = tuple,

@@ -8,12 +8,12 @@ from typing import Final
 from dray.node.runtime.interface import Runtime
 from dray.views import StorageAnswer, StorageRemoval, StorageRemoved
 
-__all__ = ["parts_of", "removed"]
+__all__ = ["remove_storage", "split_storage_listing"]
 
 ITEMS_MAX: Final = 1_000  # of each kind in one message
 
 
-def parts_of(found: StorageAnswer) -> Iterator[StorageAnswer]:
+def split_storage_listing(found: StorageAnswer) -> Iterator[StorageAnswer]:
     """Split a storage listing into parts that each fit a message; yields at least one."""
     cache_bytes = found.build_cache_bytes
     for first in range(0, max(len(found.images), len(found.volumes), 1), ITEMS_MAX):
@@ -21,7 +21,9 @@ def parts_of(found: StorageAnswer) -> Iterator[StorageAnswer]:
         yield StorageAnswer(found.images[part], found.volumes[part], cache_bytes)
 
 
-async def removed(runtime: Runtime, removal: StorageRemoval) -> AsyncIterator[StorageRemoved]:
+async def remove_storage(
+    runtime: Runtime, removal: StorageRemoval
+) -> AsyncIterator[StorageRemoved]:
     """Remove the named images and volumes, and yield the result for each."""
     for names, remove in (
         (removal.images, runtime.remove_image),

@@ -38,11 +38,11 @@ from dray.model import (
 )
 from dray.names import ClusterId, NodeId, RandomIds, id_bytes, id_text
 from dray.node.agent.agent import Agent
-from dray.node.agent.core.assignment import NotAccepted, Refusing
-from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.core.assignment import RejectedAssignment, RejectionKind
+from dray.node.agent.disk.data_directory import Disk
 from dray.node.agent.disk.disk_format import Identity, NodeConfig
 from dray.node.agent.faults import Faults
-from dray.node.agent.session.next_leader import is_silent, next_leader
+from dray.node.agent.session.next_leader import is_host_silent, next_leader
 from dray.node.agent.session.reports import Reports
 from dray.node.agent.tasks.contents import Content
 from dray.node.certificate.files import Certificate
@@ -77,17 +77,17 @@ from dray.tls import client_channel
 __all__ = ["GOODBYE_WAIT_S", "Session", "SessionParts", "SessionSettings"]
 
 MIN_VERSION: Final = "0.0.1"  # oldest version of dray that this node can work with
-CONNECT_WITHIN_S: Final = 5.0  # for the response to a Hello
-SILENT_WITHIN_S: Final = 2.0  # the same if gossip cannot reach the scheduler's host
-WRITE_WITHIN_S: Final = 30.0  # a leader that does not read for this long is disconnected
-CONTENT_WITHIN_S: Final = 10.0
-UNSAVED_AGAIN_S: Final = 2.0  # before retrying an assignment that could not be saved
+CONNECT_TIMEOUT_S: Final = 5.0  # for the response to a Hello
+SILENT_HOST_TIMEOUT_S: Final = 2.0  # the same if gossip cannot reach the scheduler's host
+WRITE_TIMEOUT_S: Final = 30.0  # a leader that does not read for this long is disconnected
+CONTENT_TIMEOUT_S: Final = 10.0
+SAVE_RETRY_INTERVAL_S: Final = 2.0  # before retrying an assignment that could not be saved
 LEADER_WAIT_S: Final = 10.0  # how long a host reboot waits for a leader to announce itself to
-LEADER_LOOK_S: Final = 0.1
+LEADER_POLL_INTERVAL_S: Final = 0.1
 GOODBYE_WAIT_S: Final = 2.0  # limit for the leader to end the stream after a goodbye
 ADDRESSES_MAX: Final = 32
 PORT_MAX: Final = 65_535
-HOPS_MAX: Final = 2  # redirections in a row that are followed without a pause
+REDIRECTS_MAX: Final = 2  # redirections in a row that are followed without a pause
 REMOVED_AGAIN_S: Final = 2.0  # pause before a node that was refused as removed asks again
 REFUSED_WAIT_S: Final = 15.0
 BACKOFF: Final = Backoff(first_s=0.25, max_s=5.0)
@@ -233,7 +233,7 @@ class Session:
             )
             if ended.wait_s is not None:
                 await self._parts.clock.sleep(ended.wait_s)
-            elif hint is None or hops > HOPS_MAX:
+            elif hint is None or hops > REDIRECTS_MAX:
                 rounds = 1 + failures // len(addresses)
                 await self._parts.clock.sleep(BACKOFF.delay_s(rounds, self._parts.rng))
 
@@ -250,7 +250,7 @@ class Session:
         return None if marker is None else marker.successor
 
     def _is_silent(self, address: HostPort) -> bool:
-        return is_silent(self._parts.discovery, address.host)
+        return is_host_silent(self._parts.discovery, address.host)
 
     async def _connect(self, address: HostPort) -> _Disconnect:
         """Connect to one scheduler until its stream ends."""
@@ -286,7 +286,7 @@ class Session:
         self.clock_check.forget()
         asked_at_s = self._parts.clock.monotonic_s()
         async with asyncio.timeout(
-            SILENT_WITHIN_S if self._is_silent(address) else CONNECT_WITHIN_S
+            SILENT_HOST_TIMEOUT_S if self._is_silent(address) else CONNECT_TIMEOUT_S
         ):
             await self._send(hello)
             response = await self._read()
@@ -434,7 +434,7 @@ class Session:
                 reading = self._begin_read()
                 await asyncio.wait(
                     {reading, reporting, failover},
-                    timeout=None if self._unsaved is None else UNSAVED_AGAIN_S,
+                    timeout=None if self._unsaved is None else SAVE_RETRY_INTERVAL_S,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
                 if failover.done() and not reading.done():
@@ -478,7 +478,7 @@ class Session:
             call = node_pb2_grpc.NodeServiceStub(channel).Session()
             cluster_id = self.identity.cluster_id
             assert cluster_id is not None, "it has a stream"
-            async with asyncio.timeout(CONNECT_WITHIN_S):
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await _write(call, UP.to_proto(self._hello(), cluster_id=id_bytes(cluster_id)))
                 response = await _read_message(call)
             message = None if response is grpc.aio.EOF else DOWN.from_proto(response)
@@ -542,13 +542,13 @@ class Session:
             if not error.retryable:
                 raise
             self._unsaved = message  # tried again until a newer one comes
-            refused = NotAccepted(Refusing.NOT_SAVED, str(error))
+            refused = RejectedAssignment(RejectionKind.NOT_SAVED, str(error))
         reason = "" if refused is None else refused.reason
         if refused is not None:
             self._parts.log.warning("assignment refused", reason=refused.reason)
         await self._send(AssignmentResult(*assignment.version, refused is None, reason))
         is_known = assignment.version == self._missed
-        if refused is not None and refused.kind is Refusing.SPEC_MISSING and not is_known:
+        if refused is not None and refused.kind is RejectionKind.SPEC_MISSING and not is_known:
             self._missed = assignment.version  # once: a new stream sends every revision again
             raise Unavailable("a revision is missing that an earlier message may have contained")
 
@@ -584,14 +584,14 @@ class Session:
         request = UP.to_proto(message, cluster_id=id_bytes(cluster_id) if cluster_id else b"")
         async with self._sending:
             if self._writing is not None:  # its sender was cancelled, but the write was not
-                await asyncio.wait({self._writing}, timeout=WRITE_WITHIN_S)
+                await asyncio.wait({self._writing}, timeout=WRITE_TIMEOUT_S)
                 _retrieve_exception(self._writing)
             if self._call is None:
                 raise Unavailable("the stream has ended")
             self._writing = asyncio.create_task(_write(self._call, request))
-            done, _ = await asyncio.wait({self._writing}, timeout=WRITE_WITHIN_S)
+            done, _ = await asyncio.wait({self._writing}, timeout=WRITE_TIMEOUT_S)
             if not done:
-                raise DeadlineExceeded(f"the leader has not read for {WRITE_WITHIN_S:g} s")
+                raise DeadlineExceeded(f"the leader has not read for {WRITE_TIMEOUT_S:g} s")
             writing, self._writing = self._writing, None
             writing.result()
 
@@ -630,7 +630,7 @@ class Session:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LEADER_WAIT_S):
                 while self.connection is None and not self._is_leaving:
-                    await self._parts.clock.sleep(LEADER_LOOK_S)
+                    await self._parts.clock.sleep(LEADER_POLL_INTERVAL_S)
 
     async def _say_goodbye(self) -> None:
         """Announce that the daemon restarts, and wait for the leader to end the stream."""
@@ -662,7 +662,7 @@ class Session:
             content=to_proto(ref, state_pb2.ContentRef),
         )
         try:
-            response = await stub.GetContent(request, timeout=CONTENT_WITHIN_S)
+            response = await stub.GetContent(request, timeout=CONTENT_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
             is_final = error.code() in (
                 grpc.StatusCode.NOT_FOUND,

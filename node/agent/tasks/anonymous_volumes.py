@@ -2,7 +2,7 @@
 
 The node creates them as labelled volumes, so Docker does not remove them with a container. Labels
 are the only state: they name the slot, the path, and when a container last started or exited.
-Jobs and standalone Swarm services are left to Docker (`Work.has_task_volumes`).
+Jobs and standalone Swarm services are left to Docker (`AttemptSpec.has_task_volumes`).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from dray.node.agent.core.anonymous_volumes import (
     labels_after_use,
     new_volume,
 )
-from dray.node.agent.core.container_request import Work, attempt_name, container_name
+from dray.node.agent.core.container_request import AttemptSpec, attempt_name, container_name
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.images import TaskImages
 from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
@@ -60,7 +60,9 @@ class AnonymousVolumes:
         self._by_task: dict[TaskId, TaskVolumes] = {}
         self._lock = asyncio.Lock()  # two tasks of a slot must not choose the same volume
 
-    async def provide(self, work: Work, former: str, files: Iterable[str]) -> TaskVolumes | Refused:
+    async def provide(
+        self, work: AttemptSpec, former: str, files: Iterable[str]
+    ) -> TaskVolumes | Refused:
         """Return the volumes for an attempt's container, creating those that the slot lacks.
 
         Args:
@@ -90,7 +92,7 @@ class AnonymousVolumes:
                 self._by_task[work.task.task_id] = chosen
             return chosen
 
-    async def _choose(self, work: Work, targets: Sequence[str]) -> TaskVolumes | Refused:
+    async def _choose(self, work: AttemptSpec, targets: Sequence[str]) -> TaskVolumes | Refused:
         """Inherit the slot's volumes, unless another task of the slot may still write to them."""
         own = await self._runtime.inspect(container_name(work))
         if own is not None and own.identity == work.identity:  # the step is repeated
@@ -124,7 +126,7 @@ class AnonymousVolumes:
             names[target] = name
         return TaskVolumes(names, remark)
 
-    async def record_use(self, work: Work, container_id: str) -> None:
+    async def record_use(self, work: AttemptSpec, container_id: str) -> None:
         """Label the volumes of a task's container, which an earlier daemon may have created."""
         known = self._by_task.get(work.task.task_id)
         if work.has_task_volumes or (known is not None and not known.names):

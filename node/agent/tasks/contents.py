@@ -22,14 +22,16 @@ from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.model import ContentKind, ContentRef, ProjectParts
 from dray.names import TaskId
 from dray.node.agent.core.container_request import FileRequest, registry_of
-from dray.node.agent.disk.atomic_files import make_folder
-from dray.node.runtime.core.logins import credentials_in
+from dray.node.agent.disk.atomic_files import make_directory
+from dray.node.runtime.core.logins import parse_credentials
 from dray.node.runtime.interface import Refusal, Refused, RegistryCredentials
-from dray.templates.swarm import Mistake, functions_of
+from dray.templates.swarm import TemplateProblem, functions_of
 
-__all__ = ["Content", "ContentFiles", "ContentSource", "Fill", "credentials_in"]
+__all__ = ["Content", "ContentFiles", "ContentSource", "Fill", "parse_credentials"]
 
-Fill: TypeAlias = Callable[[bytes, Mapping[str, bytes], Mapping[str, bytes]], bytes | Mistake]
+Fill: TypeAlias = Callable[
+    [bytes, Mapping[str, bytes], Mapping[str, bytes]], bytes | TemplateProblem
+]
 """Fills in a template for one task, from the secrets and the configs that it names, by key."""
 
 
@@ -134,7 +136,7 @@ class ContentFiles:
             fill, content, named[ContentKind.SECRET], named[ContentKind.CONFIG]
         )
         kind = ContentKind.SECRET if "secret" in functions else ref.kind
-        if isinstance(filled, Mistake):
+        if isinstance(filled, TemplateProblem):
             text = f"the {ref.kind.name.lower()} {ref.key} is a template that cannot be filled in"
             # The cause could reveal a secret.
             text += " for this task" if kind is ContentKind.SECRET else f": {filled}"
@@ -169,7 +171,9 @@ class ContentFiles:
             if ref.kind is ContentKind.REGISTRY_AUTH and ref.key == registry:
                 fetched = await self._fetch(parts.project, ref)
                 return (
-                    fetched if isinstance(fetched, Refused) else credentials_in(fetched, registry)
+                    fetched
+                    if isinstance(fetched, Refused)
+                    else parse_credentials(fetched, registry)
                 )
         return None
 
@@ -215,7 +219,7 @@ def _write(path: Path, content: bytes, request: FileRequest) -> Refused | None:
             f"the {what} has the owner {mount.uid}:{mount.gid}: uid and gid must be numbers",
         )
     try:
-        make_folder(path.parent)
+        make_directory(path.parent)
         _digest_file(path).unlink(missing_ok=True)
         path.unlink(missing_ok=True)
         descriptor = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_EXCL | os.O_CLOEXEC, 0o600)

@@ -13,7 +13,7 @@ from dray.errors import DrayError, NotFound
 from dray.images import copy_reference, is_sent, short_digests
 from dray.model import ImageOptions, PullPolicy
 from dray.names import TaskId
-from dray.node.agent.core.container_request import Work
+from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.tasks.contents import ContentFiles
 from dray.node.runtime.interface import (
     ContainerRequest,
@@ -59,7 +59,7 @@ class TaskImages:
         self._patience_s = patience_s
         self._copying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def ensure(self, work: Work, progress: _Progress) -> Pulled | Refused:
+    async def ensure(self, work: AttemptSpec, progress: _Progress) -> Pulled | Refused:
         """Bring the image of an attempt to the node, as its pull policy says.
 
         Raises:
@@ -108,7 +108,7 @@ class TaskImages:
 
     async def _pull_or_copy(
         self,
-        work: Work,
+        work: AttemptSpec,
         credentials: RegistryCredentials | None,
         peer: PeerImage,
         progress: _Progress,
@@ -143,7 +143,7 @@ class TaskImages:
             text = f"{result.message}; copying it from another node failed: {error.message}"
             return replace(result, message=text, retryable=True)
 
-    async def _copy(self, work: Work, peer: PeerImage, progress: _Progress) -> Pulled:
+    async def _copy(self, work: AttemptSpec, peer: PeerImage, progress: _Progress) -> Pulled:
         """Copy an image from another node, once for all tasks that need it.
 
         Raises:

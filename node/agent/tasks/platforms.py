@@ -11,9 +11,9 @@ from dray.model import ImageOptions
 from dray.node.runtime.core.platforms import architectures, is_foreign
 from dray.node.runtime.interface import Pulled, Refusal, Refused, Runtime
 
-__all__ = ["BINFMT_FOLDER", "Platforms", "read_emulated"]
+__all__ = ["BINFMT_DIRECTORY", "Platforms", "read_emulated"]
 
-BINFMT_FOLDER: Final = Path("/proc/sys/fs/binfmt_misc")
+BINFMT_DIRECTORY: Final = Path("/proc/sys/fs/binfmt_misc")
 _HANDLER_BYTES_MAX: Final = 4_096
 _FOREIGN_IMAGES_MAX: Final = 1_024  # images
 
@@ -68,7 +68,7 @@ class Platforms:
         return f"image is {platform}, node is {self._node}" if platform else ""
 
 
-def read_emulated(folder: Path = BINFMT_FOLDER) -> frozenset[str] | None:
+def read_emulated(folder: Path = BINFMT_DIRECTORY) -> frozenset[str] | None:
     """Return the architectures that the kernel emulates; None: it does not say. Blocks."""
     try:
         if not (folder / "register").exists():

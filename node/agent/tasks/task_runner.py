@@ -12,7 +12,7 @@ from dray.clock import Clock
 from dray.errors import DrayError, InternalError
 from dray.model import AttemptState
 from dray.names import TaskId
-from dray.node.agent.core.container_request import Work
+from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.task import (
     Command,
     CommandKind,
@@ -43,7 +43,7 @@ _MAY_HAVE_STARTED: Final = frozenset({CommandKind.CREATE, CommandKind.START})
 class TaskContext(Protocol):
     """What a task's runner needs to know of the node."""
 
-    def work(self, state: TaskState) -> Work:
+    def work(self, state: TaskState) -> AttemptSpec:
         """Return what the task's newest attempt runs."""
         ...
 
@@ -191,7 +191,7 @@ class TaskRunner:
             case CommandKind.STOP | CommandKind.REST:
                 raise AssertionError(kind)
 
-    async def _pull(self, work: Work) -> Event:
+    async def _pull(self, work: AttemptSpec) -> Event:
         reference = work.entry.template.container.image.reference
 
         def note(progress: PullProgress) -> None:
@@ -208,7 +208,7 @@ class TaskRunner:
             try:
                 async with asyncio.timeout(None) as self._scope:
                     with contextlib.suppress(DrayError):  # `forget` looks again
-                        await self._steps.drop_ahead(self._context.work(state))
+                        await self._steps.drop_precreated(self._context.work(state))
                     await asyncio.get_running_loop().create_future()
             except TimeoutError:
                 return False

@@ -17,14 +17,14 @@ from dray.clock import Clock
 from dray.errors import DrayError
 from dray.model import Mount, RestartCondition, ServiceKey, SlotKey
 from dray.names import TaskId
-from dray.node.agent.core.adoption import ended_event
+from dray.node.agent.core.adoption import make_exit_event
 from dray.node.agent.core.anonymous_volumes import with_volumes
 from dray.node.agent.core.container_request import (
-    Work,
+    AttemptSpec,
     container_name,
     container_request,
     file_requests,
-    own_network,
+    non_cluster_network,
     services_shared_with,
 )
 from dray.node.agent.core.placeholders import placeholders, with_placeholders
@@ -41,8 +41,8 @@ from dray.node.agent.core.task import (
     StepRefused,
     TaskRules,
     TaskState,
-    pause_after,
-    returns_at_once,
+    restart_delay_after,
+    restarts_immediately,
 )
 from dray.node.agent.tasks.anonymous_volumes import AnonymousVolumes
 from dray.node.agent.tasks.contents import ContentFiles
@@ -67,12 +67,12 @@ from dray.node.runtime.interface import (
 )
 from dray.templates.swarm import fill_content
 
-__all__ = ["LAST_LINES", "LocalServices", "Steps"]
+__all__ = ["LOG_TAIL_LINES", "LocalServices", "Steps"]
 
 DRAIN_POLL_S: Final = 0.25  # between two counts of a draining container's connections
-LAST_LINES: Final = 5
+LOG_TAIL_LINES: Final = 5
 LAST_OUTPUT_TIMEOUT_S: Final = 2.0  # of a container that is not restarted
-LAST_OUTPUT_SOON_S: Final = 0.5  # of one that is; reading usually takes about 10 ms
+LOG_TAIL_QUICK_TIMEOUT_S: Final = 0.5  # of one that is; reading usually takes about 10 ms
 NOT_GRANTED: Final = "waits for the leader, which is out of reach: a singleton needs its permission"
 PLATFORM_FAILURE_S: Final = 5.0  # a program for another processor fails at once, if it does
 
@@ -87,12 +87,12 @@ class _Precreated:
         making: Ends with `ContainerCreated`, unless it failed.
     """
 
-    work: Work
+    work: AttemptSpec
     image_digest: str
     making: asyncio.Task[Event | None]
 
 
-def _can_precreate(work: Work, state: TaskState) -> bool:
+def _can_precreate(work: AttemptSpec, state: TaskState) -> bool:
     """Return whether the next container waits neither for a registry nor for another container."""
     is_local = is_local_enough(work.entry.template.container.image)
     return is_local and bool(state.image_digest) and not services_shared_with(work)
@@ -109,7 +109,7 @@ class LocalServices(Protocol):
         """Return the tasks of a slot that are on this node."""
         ...
 
-    async def may_run(self, work: Work) -> bool:
+    async def may_run(self, work: AttemptSpec) -> bool:
         """Return whether a container may start now; a singleton needs a lease."""
         ...
 
@@ -144,7 +144,7 @@ class Steps:
         read_out: Callable[[str], Awaitable[None]],
         platforms: Platforms,
         docker_sockets: DockerSockets | None = None,
-        keep_output: Callable[[Work, str], Awaitable[None]] | None = None,
+        keep_output: Callable[[AttemptSpec, str], Awaitable[None]] | None = None,
         peer_image: PeerImage | None = None,
     ) -> None:
         """Make the steps.
@@ -176,7 +176,7 @@ class Steps:
         self._clock = clock
         self._precreated: dict[TaskId, _Precreated] = {}
 
-    async def pull(self, work: Work, progress: Callable[[PullProgress], None]) -> Event:
+    async def pull(self, work: AttemptSpec, progress: Callable[[PullProgress], None]) -> Event:
         """Bring the image to the node."""
         if (
             ahead := self._precreated.get(work.task.task_id)
@@ -199,7 +199,7 @@ class Steps:
 
     # ---- create ----------------------------------------------------------------------------------
 
-    async def create(self, work: Work) -> Event:
+    async def create(self, work: AttemptSpec) -> Event:
         """Make volumes, files, addresses and the container, or find the container."""
         precreated = await self._take_precreated(work)
         if isinstance(precreated, ContainerCreated):
@@ -208,17 +208,17 @@ class Steps:
         before = await self.find(previous) if previous.attempt else None
         return await self._create(work, before.container_id if before is not None else "")
 
-    def _start_precreate(self, work: Work, former: TaskState) -> None:
+    def _start_precreate(self, work: AttemptSpec, former: TaskState) -> None:
         """Start creating the next container while the engine still cleans up the previous one."""
         making = self._services.begin(self._precreate(work, former.container_id))
         self._precreated[work.task.task_id] = _Precreated(work, former.image_digest, making)
 
-    async def _precreate(self, work: Work, former: str) -> Event | None:
+    async def _precreate(self, work: AttemptSpec, former: str) -> Event | None:
         with contextlib.suppress(DrayError):  # `create` retries later
             return await self._create(work, former)
         return None
 
-    async def _take_precreated(self, work: Work) -> Event | None:
+    async def _take_precreated(self, work: AttemptSpec) -> Event | None:
         """Return the result of creating an attempt's container in advance, if there is one."""
         ahead = self._precreated.get(work.task.task_id)
         if ahead is None:
@@ -230,13 +230,13 @@ class Steps:
             return None  # the node's tasks have begun again since
         return making.result() if ahead.work.attempt == work.attempt else None
 
-    async def drop_ahead(self, work: Work) -> None:
+    async def drop_precreated(self, work: AttemptSpec) -> None:
         """Remove a container that was created in advance for an attempt that will not run."""
         precreated = await self._take_precreated(replace(work, attempt=work.attempt + 1))
         if isinstance(precreated, ContainerCreated):
             await self._runtime.remove(precreated.container_id)
 
-    async def _create(self, work: Work, former: str) -> Event:
+    async def _create(self, work: AttemptSpec, former: str) -> Event:
         """Create a container.
 
         Args:
@@ -299,13 +299,13 @@ class Steps:
         return ContainerCreated(created.container_id, attached.address, attached.address6, remark)
 
     async def _replace_docker_socket(
-        self, work: Work, mounts: tuple[Mount, ...]
+        self, work: AttemptSpec, mounts: tuple[Mount, ...]
     ) -> tuple[Mount, ...] | None:
         """Return mounts with the cluster's Docker API for Docker's socket; None: it is not here."""
         sockets, spec = self._docker_sockets, work.entry.template.container
         return mounts if sockets is None else await asyncio.to_thread(sockets.mounts, spec, mounts)
 
-    async def _ensure_volumes(self, work: Work, *, is_again: bool) -> VolumePlan | Refused:
+    async def _ensure_volumes(self, work: AttemptSpec, *, is_again: bool) -> VolumePlan | Refused:
         """Make the volumes of a task; those that its last container had stay as they are."""
         plan = volume_plan(work.entry.template.container.mounts, work.parts, work.cluster_id)
         if isinstance(plan, Refused):
@@ -327,22 +327,24 @@ class Steps:
             self._volume_made()
         return plan
 
-    async def _attach(self, work: Work, shared: dict[ServiceKey, str]) -> Attached | AttachRefused:
-        network = own_network(work, shared)
+    async def _attach(
+        self, work: AttemptSpec, shared: dict[ServiceKey, str]
+    ) -> Attached | AttachRefused:
+        network = non_cluster_network(work, shared)
         if network is not None:
             return Attached(network)
         return await self._network.attach(
             work.task, work.entry.template, work.parts, work.entry.ports
         )
 
-    async def find(self, work: Work) -> Container | None:
+    async def find(self, work: AttemptSpec) -> Container | None:
         """Return the attempt's container, found by name and labels; None: there is none."""
         container = await self._runtime.inspect(container_name(work))
         return container if container is not None and container.identity == work.identity else None
 
     # ---- start -----------------------------------------------------------------------------------
 
-    async def start(self, work: Work, state: TaskState) -> Event:
+    async def start(self, work: AttemptSpec, state: TaskState) -> Event:
         """Start the container and run its post_start hooks."""
         if not await self._services.may_run(work):
             return StepRefused(Refused(Refusal.OTHER, NOT_GRANTED, retryable=True))
@@ -367,12 +369,14 @@ class Steps:
 
     # ---- watch -----------------------------------------------------------------------------------
 
-    async def watch(self, work: Work, state: TaskState) -> Event:
+    async def watch(self, work: AttemptSpec, state: TaskState) -> Event:
         """Wait for the container's end.
 
         If another attempt follows, it does not wait for the reason: see `explained`.
         """
-        await self.drop_ahead(work)  # the container had exited, and a user ran `docker restart`
+        await self.drop_precreated(
+            work
+        )  # the container had exited, and a user ran `docker restart`
         container_id = state.container_id
         with contextlib.suppress(DrayError):  # repeated before the container is removed
             await self._anonymous.record_use(work, container_id)
@@ -381,21 +385,21 @@ class Steps:
 
         def process_ended() -> None:
             self._services.process_ended(container_id, may_return=may_return)
-            if _can_precreate(work, state) and returns_at_once(state, rules, self._now()):
+            if _can_precreate(work, state) and restarts_immediately(state, rules, self._now()):
                 self._start_precreate(replace(work, attempt=work.attempt + 1), state)
 
         container = await self._runtime.wait(container_id, process_ended)
         if container is None:
             return ContainerGone()
         has_lapsed = self._services.has_lapsed(work.task.task_id)
-        ended = replace(ended_event(container), has_lapsed=has_lapsed)
+        ended = replace(make_exit_event(container), has_lapsed=has_lapsed)
         if (
             ended.exit_code
             and container.finished_unix_s - container.started_unix_s < PLATFORM_FAILURE_S
         ):
             ended = replace(ended, remark=self._platforms.remark(state.image_digest))
         now = self._now()
-        if not ended.exit_code or pause_after(state, ended, rules, now) is not None:
+        if not ended.exit_code or restart_delay_after(state, ended, rules, now) is not None:
             return ended
         self._services.process_ended(container_id, may_return=False)  # before the log is read
         ended = await self.explained(container_id, ended, LAST_OUTPUT_TIMEOUT_S)
@@ -405,7 +409,7 @@ class Steps:
         return Now(self._clock.monotonic_s(), self._clock.unix_s())
 
     async def explained(
-        self, container_id: str, ended: ContainerEnded, timeout_s: float = LAST_OUTPUT_SOON_S
+        self, container_id: str, ended: ContainerEnded, timeout_s: float = LOG_TAIL_QUICK_TIMEOUT_S
     ) -> ContainerEnded:
         """Add the cause to an exit event, from the engine and the container's log tail.
 
@@ -426,7 +430,7 @@ class Steps:
         output = b""
         with contextlib.suppress(DrayError, TimeoutError):
             async with asyncio.timeout(timeout_s):
-                query = LogQuery(tail_lines=LAST_LINES)
+                query = LogQuery(tail_lines=LOG_TAIL_LINES)
                 async with self._runtime.logs(container_id, query) as chunks:
                     async for chunk in chunks:
                         output = (output + chunk.data + b"\n")[-OUTPUT_BYTES_MAX:]
@@ -434,7 +438,7 @@ class Steps:
 
     # ---- stop ------------------------------------------------------------------------------------
 
-    async def stop(self, work: Work, state: TaskState) -> Event:
+    async def stop(self, work: AttemptSpec, state: TaskState) -> Event:
         """Withdraw the endpoint, drain connections, run pre_stop hooks, then stop the container."""
         container_id = state.container_id
         if not container_id:
@@ -474,15 +478,15 @@ class Steps:
 
     # ---- clean up --------------------------------------------------------------------------------
 
-    async def remove_outdated(self, work: Work) -> None:
+    async def remove_outdated(self, work: AttemptSpec) -> None:
         """Remove the container of the attempt before the previous one, whose logs stay readable."""
         former = replace(work, attempt=work.attempt - 2)
         if former.attempt >= 1 and (container := await self.find(former)) is not None:
             await self._remove(container)
 
-    async def forget(self, work: Work, state: TaskState) -> None:
+    async def forget(self, work: AttemptSpec, state: TaskState) -> None:
         """Remove a task's containers, address and files from the node. Volumes stay."""
-        await self.drop_ahead(work)
+        await self.drop_precreated(work)
         # After quick crashes, the container of the attempt before the previous one may be left.
         for attempt in range(max(1, state.attempt - 2), state.attempt + 2):
             container = await self.find(replace(work, attempt=attempt))

@@ -5,7 +5,7 @@ Every event goes through `TaskTable.apply`. Only persisted state is reported to 
 short time share one write.
 
 A container may be restarted before the cause of its exit is known. So the exit is reported once the
-cause is known, and the next attempt only after that: `hold`, `tell_end`, `release`.
+cause is known, and the next attempt only after that: `hold`, `report_exit`, `release`.
 """
 
 from __future__ import annotations
@@ -202,11 +202,11 @@ class TaskTable:
             self._update_reports()
 
     def hold(self, state: TaskState) -> None:
-        """Freeze the report of a task whose attempt has ended, until `tell_end`."""
+        """Freeze the report of a task whose attempt has ended, until `report_exit`."""
         last = self._persisted.get(state.task_id) or attempt_report(state)
         self._held[state.task_id] = _HeldReport(state.attempt, last)
 
-    def tell_end(self, state: TaskState, reason: str) -> None:
+    def report_exit(self, state: TaskState, reason: str) -> None:
         """Report the end of an attempt; the report stays until `release`, even after a restart.
 
         Args:

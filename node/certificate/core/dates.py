@@ -5,16 +5,16 @@ from __future__ import annotations
 import datetime
 from typing import Final
 
-from dray.access.reading import Life
+from dray.access.certificate_info import Validity
 
 __all__ = [
     "date",
     "days",
-    "is_ending",
-    "look_every_s",
-    "pauses_s",
-    "renew_soon_unix_s",
+    "is_expiring_soon",
+    "poll_interval_s",
+    "renew_after_rotation_unix_s",
     "renew_unix_s",
+    "retry_bounds_s",
 ]
 
 _RENEW_AT_SHARE: Final = 1 / 3  # share of the validity period that is left
@@ -28,7 +28,7 @@ _RETRY_MIN_S: Final = 10.0
 _RETRY_MAX_S: Final = 3_600.0
 
 
-def renew_unix_s(life: Life, chance: float) -> float:
+def renew_unix_s(life: Validity, chance: float) -> float:
     """Return when to renew a certificate.
 
     Args:
@@ -38,7 +38,7 @@ def renew_unix_s(life: Life, chance: float) -> float:
     return life.ends_unix_s - life.length_s * (_RENEW_AT_SHARE - _JITTER_SHARE * chance)
 
 
-def renew_soon_unix_s(life: Life, now_unix_s: float, chance: float) -> float:
+def renew_after_rotation_unix_s(life: Validity, now_unix_s: float, chance: float) -> float:
     """Return when to renew a certificate after a CA rotation.
 
     Args:
@@ -49,18 +49,18 @@ def renew_soon_unix_s(life: Life, now_unix_s: float, chance: float) -> float:
     return now_unix_s + chance * min(_ROTATION_JITTER_S, life.length_s / _POLLS_MIN)
 
 
-def pauses_s(life: Life) -> tuple[float, float]:
+def retry_bounds_s(life: Validity) -> tuple[float, float]:
     """Return the initial and maximum retry delay, each at most 1/60 of the validity period."""
     share_s = life.length_s / _POLLS_MIN
     return min(_RETRY_MIN_S, share_s), min(_RETRY_MAX_S, share_s)
 
 
-def look_every_s(life: Life) -> float:
+def poll_interval_s(life: Validity) -> float:
     """Return the interval between checks of whether a renewal is due."""
     return min(_POLL_INTERVAL_S, life.length_s / _POLLS_MIN)
 
 
-def is_ending(life: Life, now_unix_s: float) -> bool:
+def is_expiring_soon(life: Validity, now_unix_s: float) -> bool:
     """Return whether a certificate expires so soon that an operator should be warned."""
     return life.ends_unix_s - now_unix_s < min(_WARN_BEFORE_S, life.length_s * _WARN_AT_SHARE)
 

@@ -11,18 +11,18 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from dray.access.reading import SERVER_RENEWED_S, Life
+from dray.access.certificate_info import SERVER_RENEWAL_INTERVAL_S, Validity
 from dray.addresses import HostPort
 from dray.node.certificate.core.dates import date, days
 
-__all__ = ["Refusal", "Shown", "refusal_of"]
+__all__ = ["HandshakeResult", "Refusal", "diagnose_tls_failure"]
 
 _SKEW_TOLERANCE_S: Final = 3_600.0
 _SET_CLOCK_COMMAND: Final = "`timedatectl set-ntp true`"
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class HandshakeResult:
     """The result of a TLS handshake with a scheduler.
 
     Attributes:
@@ -32,7 +32,7 @@ class Shown:
     """
 
     address: HostPort
-    life: Life | None
+    life: Validity | None
     is_accepted: bool = False
 
 
@@ -51,8 +51,8 @@ class Refusal:
     is_clock: bool = False
 
 
-def refusal_of(
-    own: Life, shown: Shown | None, now_unix_s: float, *, is_issued: bool
+def diagnose_tls_failure(
+    own: Validity, shown: HandshakeResult | None, now_unix_s: float, *, is_issued: bool
 ) -> Refusal | None:
     """Return why the TLS handshake fails, or None if there is no sign that it does.
 
@@ -73,7 +73,7 @@ def refusal_of(
         and server_validity.begins_unix_s <= now_unix_s <= server_validity.ends_unix_s
     ):
         return None
-    age_max_s = SERVER_RENEWED_S if is_issued else math.inf
+    age_max_s = SERVER_RENEWAL_INTERVAL_S if is_issued else math.inf
     if clock := _check_clock(server_validity, now_unix_s, age_max_s):
         return clock
     if now_unix_s > server_validity.ends_unix_s:
@@ -86,7 +86,9 @@ def refusal_of(
     )
 
 
-def _check_expiry(own: Life, address: str, now_unix_s: float, is_issued: bool) -> Refusal | None:
+def _check_expiry(
+    own: Validity, address: str, now_unix_s: float, is_issued: bool
+) -> Refusal | None:
     if now_unix_s <= own.ends_unix_s:
         return None
     problem = f"this machine's certificate expired on {date(own.ends_unix_s)}"
@@ -99,7 +101,7 @@ def _remedy(address: str, is_issued: bool) -> str:
     return "give it a certificate from the schedulers' authority (tls_cert)"
 
 
-def _check_clock(known: Life, now_unix_s: float, age_max_s: float = math.inf) -> Refusal | None:
+def _check_clock(known: Validity, now_unix_s: float, age_max_s: float = math.inf) -> Refusal | None:
     """Return a clock problem if a certificate's issue time proves that the clock is wrong.
 
     Args:

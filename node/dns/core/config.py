@@ -9,10 +9,10 @@ from dray.addresses import HostPort
 from dray.node.dns.core.rate_limit import BURST, RATE_PER_S
 from dray.node.dns.core.zone import ZoneConfig
 
-__all__ = ["DEADLINE_S", "SOCKETS_PER_ADDRESS", "ServerConfig", "ServerCounts"]
+__all__ = ["SOCKETS_PER_ADDRESS", "UPSTREAM_TIMEOUT_S", "ServerConfig", "ServerCounts"]
 
 SOCKETS_PER_ADDRESS: Final = 16
-DEADLINE_S: Final = 4.0  # over all upstream servers; client retries join the pending query
+UPSTREAM_TIMEOUT_S: Final = 4.0  # over all upstream servers; client retries join the pending query
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class ServerConfig:
     listen: tuple[HostPort, ...]
     client_ranges: tuple[str, ...] = ()
     sockets_per_address: int = SOCKETS_PER_ADDRESS
-    upstream_deadline_s: float = DEADLINE_S
+    upstream_deadline_s: float = UPSTREAM_TIMEOUT_S
     rates: tuple[float, float] = (RATE_PER_S, BURST)
 
 

@@ -1,9 +1,9 @@
 """Replicates service endpoints from the daemon to the DNS server process as deltas.
 
-The daemon encodes each changed service (`Sent`); the server process keeps a `Mirror`, a `FactView`
-with just enough data for the zone. An unchanged endpoint is sent as its index in the previous
-update, so one change among thousands is cheap. Forwarding the raw gossip facts would make the
-server decode and sort them all again: ten times the work while queries wait.
+The daemon encodes each changed service (`DeltaEncoder`); the server process keeps a `ViewReplica`,
+a `FactView` with just enough data for the zone. An unchanged endpoint is sent as its index in the
+previous update, so one change among thousands is cheap. Forwarding the raw gossip facts would make
+the server decode and sort them all again: ten times the work while queries wait.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 
-__all__ = ["Mirror", "Sent", "ServiceUpdate", "members_of"]
+__all__ = ["DeltaEncoder", "ServiceUpdate", "ViewReplica", "members_of"]
 
 ServiceUpdate = tuple[ServiceKey, ServiceFacts | None, list[int | EndpointView]]
 """(service, its own addresses or None if it is unpublished, endpoints).
@@ -34,7 +34,7 @@ An endpoint is its index in the previous update, or its value if it is new or ch
 _NO_REVISION: Final = ServiceRevision(0)  # the zone does not ask for it
 
 
-class Sent:
+class DeltaEncoder:
     """The delta encoder: remembers the endpoints that were sent to one server process."""
 
     def __init__(self) -> None:
@@ -45,7 +45,7 @@ class Sent:
         return frozenset(self._endpoints)
 
     def update(self, view: FactView, service: ServiceKey) -> ServiceUpdate:
-        """Return the update for one service of a view, for `Mirror.put`.
+        """Return the update for one service of a view, for `ViewReplica.put`.
 
         The process has to get every update, in the order of these calls.
         """
@@ -79,7 +79,7 @@ def members_of(view: FactView) -> tuple[Member, ...]:
     )
 
 
-class Mirror:
+class ViewReplica:
     """The server's replica, a `FactView`. It is mutable, so only the zone may keep it."""
 
     def __init__(self) -> None:

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from dray.model import EndpointView, FactView, ServiceKey
 from dray.names import dns_label, is_project_name
-from dray.node.dns.core.names import service_texts
+from dray.node.dns.core.names import service_short_names
 
 __all__ = ["Entry", "Index", "address_key", "alias_key", "entry_of", "name_key"]
 
@@ -106,7 +106,7 @@ def entry_of(view: FactView, service: ServiceKey) -> Entry | None:
         service,
         facts.vip,
         endpoints,
-        service_texts(service.service),
+        service_short_names(service.service),
         frozenset(aliases),
         frozenset(networks),
         facts.static,

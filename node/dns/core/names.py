@@ -19,14 +19,14 @@ __all__ = [
     "ZONE",
     "ZONE_LABELS",
     "Labels",
-    "below_zone",
     "labels_of",
     "node_name",
     "reverse_address",
     "service_name",
-    "service_texts",
+    "service_short_names",
     "slot_name",
     "stack_names",
+    "strip_zone_suffix",
     "text_of",
 ]
 
@@ -50,12 +50,12 @@ def text_of(labels: Labels) -> str:
     return ".".join(labels) + "."
 
 
-def below_zone(labels: Labels) -> Labels | None:
+def strip_zone_suffix(labels: Labels) -> Labels | None:
     """Return what comes before the zone's own labels, or None for a name outside of the zone."""
     return labels[:-2] if labels[-2:] == ZONE_LABELS else None
 
 
-def service_texts(service: str) -> frozenset[str]:
+def service_short_names(service: str) -> frozenset[str]:
     """Return a service's names in its project: as in the Compose file, and as a DNS label."""
     return frozenset((service.lower(), dns_label(service)))
 

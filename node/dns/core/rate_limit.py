@@ -8,14 +8,14 @@ from __future__ import annotations
 import collections
 from typing import Final
 
-__all__ = ["BURST", "CLIENTS_MAX", "RATE_PER_S", "ClientRates"]
+__all__ = ["BURST", "CLIENTS_MAX", "RATE_PER_S", "ClientRateLimiter"]
 
 RATE_PER_S: Final = 2_000.0  # a few hundredths of a processor's time
 BURST: Final = 5_000.0  # a client that starts and looks thousands of names up
 CLIENTS_MAX: Final = 4_096  # buckets; the one unused for longest goes first, and so is full again
 
 
-class ClientRates:
+class ClientRateLimiter:
     """The buckets, by the clients' addresses."""
 
     def __init__(

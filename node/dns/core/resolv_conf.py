@@ -22,7 +22,7 @@ from dray.node.dns.core.names import ZONE
 __all__ = [
     "DNS_PORT",
     "NAMESERVERS_MAX",
-    "MachineResolver",
+    "HostResolvConf",
     "container_resolv_conf",
     "parse_resolv_conf",
     "upstreams_of",
@@ -40,14 +40,14 @@ _OPTIONS: Final = ("ndots:1", "timeout:5", "timeout:1", "attempts:5")
 
 
 @dataclass(frozen=True, slots=True)
-class MachineResolver:
+class HostResolvConf:
     """The name servers and search domains in the host's resolv.conf."""
 
     nameservers: tuple[str, ...] = ()
     search: tuple[str, ...] = ()
 
 
-def parse_resolv_conf(text: str) -> MachineResolver:
+def parse_resolv_conf(text: str) -> HostResolvConf:
     """Parse a resolv.conf, skipping invalid lines as resolvers do."""
     nameservers: list[str] = []
     search: tuple[str, ...] = ()
@@ -60,10 +60,10 @@ def parse_resolv_conf(text: str) -> MachineResolver:
                 nameservers.append(words[1] if percent else str(ipaddress.ip_address(host)))
         elif len(words) > 1 and words[0] in ("search", "domain"):
             search = tuple(words[1:])
-    return MachineResolver(tuple(dict.fromkeys(nameservers))[:NAMESERVERS_MAX], search)
+    return HostResolvConf(tuple(dict.fromkeys(nameservers))[:NAMESERVERS_MAX], search)
 
 
-def upstreams_of(machine: MachineResolver, own: Iterable[HostPort]) -> tuple[HostPort, ...]:
+def upstreams_of(machine: HostResolvConf, own: Iterable[HostPort]) -> tuple[HostPort, ...]:
     """Return the upstream servers: the host's name servers, except our own addresses."""
     ours = {(address.host, address.port) for address in own}
     return tuple(

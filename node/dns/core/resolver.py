@@ -5,7 +5,7 @@
 - ANY, zone transfers and classes other than IN are refused (RFC 8482), because their responses
   are much larger than the queries.
 - Each variant of a response orders the addresses differently, which balances clients that use the
-  first address: evenly, or weighted by `Found.turns`.
+  first address: evenly, or weighted by `LookupResult.turns`.
 - `localhost` and `invalid` are never forwarded (RFC 6761).
 """
 
@@ -32,7 +32,7 @@ from dray.node.dns.core.wire import (
     name_bytes,
     render,
 )
-from dray.node.dns.core.zone import Asker, Found, Srv, Zone
+from dray.node.dns.core.zone import DnsClient, LookupResult, Srv, Zone
 
 __all__ = [
     "TTL_S",
@@ -40,13 +40,15 @@ __all__ = [
     "Answer",
     "Forward",
     "Rng",
-    "refusal",
+    "build_error_response",
     "resolve",
 ]
 
 TTL_S: Final = 1  # seconds that any answer of the zone may be kept
 VARIANTS_MAX: Final = 64  # orders of one answer that are kept ready
-PACKED_MAX: Final = 65_536  # addresses: those of all endpoints of a cluster of the stated size
+ADDRESS_CACHE_SIZE: Final = (
+    65_536  # addresses: those of all endpoints of a cluster of the stated size
+)
 _COSTLY_VARIANTS_MAX: Final = 8  # of answers whose records differ in length, unless not all fit
 _REFUSED_TYPES: Final = frozenset({RType.ANY, RType.AXFR, RType.IXFR})
 _SRV_PRIORITY: Final = 0
@@ -93,7 +95,7 @@ class Forward:
 
 
 def resolve(
-    query: Query, zone: Zone, asker: Asker, rng: Rng, size_bytes_max: int
+    query: Query, zone: Zone, asker: DnsClient, rng: Rng, size_bytes_max: int
 ) -> Answer | Forward:
     """Return the answer to a query, or that it is to be forwarded.
 
@@ -105,26 +107,26 @@ def resolve(
         size_bytes_max: Largest answer: see `limit_bytes`, or the limit of TCP.
     """
     if query.edns is not None and query.edns.version > 0:
-        return refusal(query, RCode.BADVERS, size_bytes_max)
+        return build_error_response(query, RCode.BADVERS, size_bytes_max)
     if query.rclass != IN or query.rtype in _REFUSED_TYPES:
-        return refusal(query, RCode.REFUSED, size_bytes_max)
+        return build_error_response(query, RCode.REFUSED, size_bytes_max)
     if query.labels and query.labels[-1] in ("localhost", "invalid"):
         return _resolve_special_name(query, size_bytes_max)
     found = zone.find(query.labels, asker)
     if found.is_ours:
         return _build_response(query, found, rng, size_bytes_max)
     if asker.has_servers or not query.is_recursion_desired:
-        return refusal(query, RCode.REFUSED, size_bytes_max)
+        return build_error_response(query, RCode.REFUSED, size_bytes_max)
     return Forward(query, found.keys)
 
 
-def refusal(query: Query, code: RCode, size_bytes_max: int) -> Answer:
+def build_error_response(query: Query, code: RCode, size_bytes_max: int) -> Answer:
     """Return a response with only a response code."""
     data = render(query, code, size_bytes_max=size_bytes_max)
     return Answer((data,), is_brief=True, is_reusable=query.is_reusable)
 
 
-def _encode_records(found: Found, rtype: int) -> list[bytes]:
+def _encode_records(found: LookupResult, rtype: int) -> list[bytes]:
     """Return the records of a type at a name, on the wire, owned by the question's name."""
     if rtype == RType.A:
         return [_A_HEAD + data for data in map(_pack_address, found.addresses) if len(data) == 4]
@@ -143,7 +145,7 @@ def _encode_records(found: Found, rtype: int) -> list[bytes]:
     return [Record(rtype, TTL_S, data).on_wire() for data in datas]
 
 
-def _build_response(query: Query, found: Found, rng: Rng, size_bytes_max: int) -> Answer:
+def _build_response(query: Query, found: LookupResult, rng: Rng, size_bytes_max: int) -> Answer:
     wires = _encode_records(found, query.rtype) if found.exists else []
     if not wires:
         code = RCode.NOERROR if found.exists else RCode.NXDOMAIN
@@ -165,7 +167,7 @@ def _build_response(query: Query, found: Found, rng: Rng, size_bytes_max: int) -
 
 
 def _build_variants(
-    query: Query, found: Found, wires: list[bytes], size_bytes_max: int
+    query: Query, found: LookupResult, wires: list[bytes], size_bytes_max: int
 ) -> tuple[bytes, ...]:
     """Return the answer in different orders: rotations, so that each record is first equally."""
     additional = _encode_additional(found) if query.rtype == RType.SRV else ()
@@ -203,7 +205,7 @@ def _build_variants(
     return tuple(head + twice[at : at + end - start] + tail for at in at_bytes)
 
 
-def _encode_additional(found: Found) -> tuple[bytes, ...]:
+def _encode_additional(found: LookupResult) -> tuple[bytes, ...]:
     """Return the addresses of the targets of service records, each once."""
     records: dict[bytes, None] = {}
     for srv in found.ports:
@@ -217,7 +219,7 @@ def _encode_additional(found: Found) -> tuple[bytes, ...]:
 
 def _resolve_special_name(query: Query, size_bytes_max: int) -> Answer:
     is_local = query.labels[-1] == "localhost"
-    found = Found(addresses=_LOOPBACK if is_local else ())
+    found = LookupResult(addresses=_LOOPBACK if is_local else ())
     records = _encode_records(found, query.rtype)
     code = RCode.NOERROR if is_local else RCode.NXDOMAIN
     return Answer(
@@ -226,7 +228,7 @@ def _resolve_special_name(query: Query, size_bytes_max: int) -> Answer:
     )
 
 
-@functools.lru_cache(PACKED_MAX)
+@functools.lru_cache(ADDRESS_CACHE_SIZE)
 def _pack_address(address: str) -> bytes:
     """Return an address on the wire. Parsing it is half of the work of an answer that is made."""
     return ipaddress.ip_address(address).packed

@@ -25,7 +25,7 @@ import dns.rdatatype
 import dns.rrset
 
 from dray.node.dns.core.names import Labels
-from dray.node.dns.core.resolver import refusal
+from dray.node.dns.core.resolver import build_error_response
 from dray.node.dns.core.wire import (
     EDNS_BYTES,
     HEADER_BYTES,
@@ -45,14 +45,14 @@ from dray.node.dns.core.wire import (
 
 __all__ = [
     "FAILURE_TTL_S",
-    "STALE_S",
+    "SERVE_STALE_S",
     "TTL_MAX_S",
-    "Kept",
-    "KeptAnswers",
     "Question",
     "Rejected",
+    "UpstreamCache",
+    "UpstreamResponse",
     "accept",
-    "answer_with",
+    "adapt_response",
     "failure",
     "question_bytes",
     "question_of",
@@ -62,11 +62,11 @@ TTL_MAX_S: Final = 300  # caps the upstream's TTL
 TTL_MIN_S: Final = 1
 NEGATIVE_TTL_MAX_S: Final = 30
 FAILURE_TTL_S: Final = 1  # how long a failure is cached
-STALE_S: Final = (
+SERVE_STALE_S: Final = (
     3_600  # how long after its end an answer is used while all upstreams fail (RFC 8767)
 )
-KEPT_MAX: Final = 8_192  # answers
-KEPT_BYTES_MAX: Final = 16 * 2**20
+CACHE_ENTRIES_MAX: Final = 8_192  # answers
+CACHE_BYTES_MAX: Final = 16 * 2**20
 
 _COUNTS: Final = struct.Struct("!HHHH")
 _TTL: Final = struct.Struct("!I")
@@ -108,7 +108,7 @@ class Rejected(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class UpstreamResponse:
     """A cached upstream response.
 
     Attributes:
@@ -156,7 +156,7 @@ def question_bytes(question: Question, ident: int) -> bytes:
     return header + name_bytes(question.labels) + fixed + opt
 
 
-def accept(question: Question, ident: int, data: bytes, source: str) -> Kept | Rejected:
+def accept(question: Question, ident: int, data: bytes, source: str) -> UpstreamResponse | Rejected:
     """Validate an upstream response; return it in cacheable form, or why it is rejected."""
     try:
         message = dns.message.from_wire(data)
@@ -179,10 +179,14 @@ def accept(question: Question, ident: int, data: bytes, source: str) -> Kept | R
     assert offsets is not None, "what dnspython writes is whole"
     is_large = len(written) + EDNS_BYTES > UDP_BYTES_MIN
     records = tuple(_records(message.answer)) if is_large else ()
-    return Kept(written, tuple(offsets), int(message.rcode()), _ttl_s(message), source, records)
+    return UpstreamResponse(
+        written, tuple(offsets), int(message.rcode()), _ttl_s(message), source, records
+    )
 
 
-def answer_with(kept: Kept, query: Query, ttl_s: int, size_bytes_max: int, turn: int = 0) -> bytes:
+def adapt_response(
+    kept: UpstreamResponse, query: Query, ttl_s: int, size_bytes_max: int, turn: int = 0
+) -> bytes:
     """Adapt a cached response to a query's id, case, TTL limit and EDNS.
 
     One that is too large is truncated: the client asks again over TCP. It gets the records that fit
@@ -214,16 +218,18 @@ def answer_with(kept: Kept, query: Query, ttl_s: int, size_bytes_max: int, turn:
 
 def failure(query: Query, size_bytes_max: int) -> bytes:
     """Return a SERVFAIL response, for when no upstream answered."""
-    return refusal(query, RCode.SERVFAIL, size_bytes_max).variants[0]
+    return build_error_response(query, RCode.SERVFAIL, size_bytes_max).variants[0]
 
 
-class KeptAnswers:
+class UpstreamCache:
     """A bounded LRU cache of upstream responses."""
 
-    def __init__(self, *, kept_max: int = KEPT_MAX, bytes_max: int = KEPT_BYTES_MAX) -> None:
+    def __init__(
+        self, *, kept_max: int = CACHE_ENTRIES_MAX, bytes_max: int = CACHE_BYTES_MAX
+    ) -> None:
         self._kept_max = kept_max
         self._bytes_max = bytes_max
-        self._entries: collections.OrderedDict[Question, tuple[Kept, float]] = (
+        self._entries: collections.OrderedDict[Question, tuple[UpstreamResponse, float]] = (
             collections.OrderedDict()
         )
         self._size_bytes = 0
@@ -231,7 +237,7 @@ class KeptAnswers:
     def __len__(self) -> int:
         return len(self._entries)
 
-    def get(self, question: Question, now_s: float) -> tuple[Kept, int] | None:
+    def get(self, question: Question, now_s: float) -> tuple[UpstreamResponse, int] | None:
         """Return an unexpired response and its remaining TTL (at least 1 s), or None."""
         entry = self._entries.get(question)
         if entry is None or entry[1] <= now_s:
@@ -239,14 +245,14 @@ class KeptAnswers:
         self._entries.move_to_end(question)
         return entry[0], max(1, int(entry[1] - now_s))
 
-    def stale(self, question: Question, now_s: float) -> Kept | None:
-        """Return a successful response that expired at most `STALE_S` ago, or is still valid."""
+    def stale(self, question: Question, now_s: float) -> UpstreamResponse | None:
+        """Return a successful response that is valid, or expired at most `SERVE_STALE_S` ago."""
         entry = self._entries.get(question)
-        if entry is None or entry[1] + STALE_S <= now_s or entry[0].is_failure:
+        if entry is None or entry[1] + SERVE_STALE_S <= now_s or entry[0].is_failure:
             return None
         return entry[0]
 
-    def put(self, question: Question, kept: Kept, now_s: float) -> None:
+    def put(self, question: Question, kept: UpstreamResponse, now_s: float) -> None:
         """Cache a response. A failure never replaces a success, even a stale one."""
         if kept.is_failure and self.stale(question, now_s) is not None:
             return

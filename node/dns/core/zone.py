@@ -39,18 +39,27 @@ from dray.node.dns.core.names import (
     TASKS,
     ZONE_LABELS,
     Labels,
-    below_zone,
     node_name,
     reverse_address,
     service_name,
-    service_texts,
+    service_short_names,
     slot_name,
     stack_names,
+    strip_zone_suffix,
 )
 
-__all__ = ["NODE_ASKER", "Asker", "Change", "Considered", "Found", "Srv", "Zone", "ZoneConfig"]
+__all__ = [
+    "HOST_CLIENT",
+    "Change",
+    "DnsClient",
+    "LookupResult",
+    "ServiceMatch",
+    "Srv",
+    "Zone",
+    "ZoneConfig",
+]
 
-ASKERS_MAX: Final = 1_024  # interned client identities; more than a node has services
+CLIENT_IDENTITIES_MAX: Final = 1_024  # interned client identities; more than a node has services
 ANOTHER_NETWORK: Final = "another network"  # the reason of `select` for what the asker cannot see
 
 
@@ -69,7 +78,7 @@ class ZoneConfig:
 
 
 @dataclass(frozen=True, slots=True)
-class Asker:
+class DnsClient:
     """A DNS client's identity. All containers of one service have the same one.
 
     Attributes:
@@ -85,7 +94,7 @@ class Asker:
     has_servers: bool = False
 
 
-NODE_ASKER: Final = Asker()
+HOST_CLIENT: Final = DnsClient()
 """The host, and containers with host networking: full names only, all networks."""
 
 
@@ -100,7 +109,7 @@ class Srv:
 
 
 @dataclass(frozen=True, slots=True)
-class Considered:
+class ServiceMatch:
     """A service that a lookup matched, and the selection among its endpoints.
 
     Attributes:
@@ -115,7 +124,7 @@ class Considered:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class LookupResult:
     """The result of a lookup.
 
     Attributes:
@@ -138,7 +147,7 @@ class Found:
     addresses: tuple[str, ...] = ()
     ports: tuple[Srv, ...] = ()
     pointers: tuple[Labels, ...] = ()
-    considered: tuple[Considered, ...] = ()
+    considered: tuple[ServiceMatch, ...] = ()
     is_node: bool = False
     turns: tuple[str, ...] = ()
 
@@ -154,7 +163,7 @@ class Change:
 
     Attributes:
         keys: Keys whose answers may have changed.
-        are_clients_changed: `Zone.own_askers` is different.
+        are_clients_changed: `Zone.local_clients` is different.
     """
 
     keys: frozenset[str]
@@ -169,7 +178,7 @@ class _Nodes:
     by_address: Mapping[str, Member]
 
 
-_Lookup: TypeAlias = Callable[[str, str, Asker, set[str]], list[Entry]]
+_Lookup: TypeAlias = Callable[[str, str, DnsClient, set[str]], list[Entry]]
 """Returns the services that a text is a name of in a project, for an asker; adds the keys."""
 
 
@@ -182,7 +191,7 @@ class Zone:
         self._index = Index()
         self.view: FactView | None = None
         self._nodes: _Nodes | None = None
-        self._local_clients: dict[ServiceKey, dict[str, Asker]] = {}
+        self._local_clients: dict[ServiceKey, dict[str, DnsClient]] = {}
 
     def update(self, view: FactView) -> Change:
         """Apply all changes of a newer view."""
@@ -214,7 +223,7 @@ class Zone:
         """Invalidate the node name cache; views do not report which members changed."""
         self._nodes = None
 
-    def own_askers(self) -> dict[str, Asker]:
+    def local_clients(self) -> dict[str, DnsClient]:
         """Return the client identity for each address of this node's published endpoints."""
         return {
             address: asker
@@ -231,7 +240,7 @@ class Zone:
         entry = self._index.services.get(service)
         return entry.networks if entry is not None else None
 
-    def find(self, labels: Labels, asker: Asker) -> Found:
+    def find(self, labels: Labels, asker: DnsClient) -> LookupResult:
         """Look up a name for a client.
 
         Args:
@@ -246,8 +255,8 @@ class Zone:
         result = in_stack if in_stack.exists else found
         return dataclasses.replace(result, keys=found.keys | in_stack.keys)
 
-    def _find(self, labels: Labels, asker: Asker, lookup: _Lookup) -> Found:
-        inside = below_zone(labels)
+    def _find(self, labels: Labels, asker: DnsClient, lookup: _Lookup) -> LookupResult:
+        inside = strip_zone_suffix(labels)
         if inside is not None:
             return self._find_in_zone(inside, labels, asker, lookup)
         address = reverse_address(labels)
@@ -261,7 +270,7 @@ class Zone:
                     if found.exists:
                         return found
                     keys |= found.keys
-        return Found(keys, is_ours=False, exists=False, name=labels)
+        return LookupResult(keys, is_ours=False, exists=False, name=labels)
 
     # ---- following the view
 
@@ -280,8 +289,8 @@ class Zone:
             self._local_clients[service] = clients
         return keys, clients != old
 
-    def _askers(self, entry: Entry) -> dict[str, Asker]:
-        clients: dict[str, Asker] = {}
+    def _askers(self, entry: Entry) -> dict[str, DnsClient]:
+        clients: dict[str, DnsClient] = {}
         for view in entry.endpoints:
             # With host networking an endpoint shares the host's address with other clients.
             if view.node_id == self._node_id and view.endpoint.networks:
@@ -305,23 +314,27 @@ class Zone:
 
     # ---- lookups
 
-    def _find_in_zone(self, inside: Labels, labels: Labels, asker: Asker, lookup: _Lookup) -> Found:
+    def _find_in_zone(
+        self, inside: Labels, labels: Labels, asker: DnsClient, lookup: _Lookup
+    ) -> LookupResult:
         """Look up a name in the zone; `inside` is its labels without the zone suffix."""
         if any("." in label for label in inside):
-            return Found(exists=False, name=labels)
+            return LookupResult(exists=False, name=labels)
         if not inside or inside in ((NODE,), (asker.project,)):
-            return Found(name=(*inside, *ZONE_LABELS))
+            return LookupResult(name=(*inside, *ZONE_LABELS))
         if len(inside) == 1:
-            return Found(exists=False, name=labels)
+            return LookupResult(exists=False, name=labels)
         name = (*inside, *ZONE_LABELS)
         if inside[1:] == (NODE,):
             member = self._members().by_name.get(inside[0])
             if member is not None:
-                return Found(name=name, addresses=(member.address,), is_node=True)
+                return LookupResult(name=name, addresses=(member.address,), is_node=True)
         found = self._find_in_project(inside[:-1], inside[-1], asker, lookup)
         return dataclasses.replace(found, name=name, is_node=inside[-1] == NODE)
 
-    def _find_in_project(self, parts: Labels, project: str, asker: Asker, lookup: _Lookup) -> Found:
+    def _find_in_project(
+        self, parts: Labels, project: str, asker: DnsClient, lookup: _Lookup
+    ) -> LookupResult:
         """Look up a name in a project; an exact service name wins over any prefix."""
         keys: set[str] = set()
         text = ".".join(parts)
@@ -339,15 +352,15 @@ class Zone:
         if text and parts[0].startswith("_") and parts[1].startswith("_"):
             entries = lookup(text, project, asker, keys)
             return _srv_result(entries, text, (parts[0][1:], parts[1][1:]), asker, keys)
-        return Found(frozenset(keys), exists=False)
+        return LookupResult(frozenset(keys), exists=False)
 
-    def _lookup(self, text: str, project: str, asker: Asker, keys: set[str]) -> list[Entry]:
+    def _lookup(self, text: str, project: str, asker: DnsClient, keys: set[str]) -> list[Entry]:
         """Return the services with this name in a project that the client sees; add the keys."""
         keys.add(name_key(text, project))
         if project != asker.project:
             return [e for e in self._index.named(project, text) if _is_name_visible(e, text, asker)]
         for alias, service in asker.links:
-            if text in service_texts(alias):
+            if text in service_short_names(alias):
                 keys.add(name_key(service.service.lower(), service.project))
                 linked = self._index.services.get(service)
                 if linked is not None and _is_visible(linked, asker):
@@ -362,7 +375,7 @@ class Zone:
         return [others[key] for key in sorted(others)]
 
     def _lookup_swarm_name(
-        self, text: str, project: str, asker: Asker, keys: set[str]
+        self, text: str, project: str, asker: DnsClient, keys: set[str]
     ) -> list[Entry]:
         """Return the service with this Swarm-style name; add the keys.
 
@@ -378,7 +391,7 @@ class Zone:
             ]
         return sorted(entries, key=lambda entry: entry.key.project != asker.project)[:1]
 
-    def _find_reverse(self, address: str, labels: Labels, asker: Asker) -> Found:
+    def _find_reverse(self, address: str, labels: Labels, asker: DnsClient) -> LookupResult:
         """Return the names that an address has."""
         keys = frozenset((address_key(address),))
         names: list[Labels] = []
@@ -398,14 +411,14 @@ class Zone:
                 if is_there and judged.reason != ANOTHER_NETWORK:
                     names.append(slot_name(project, service, endpoint.slot.slot))
         if names:
-            return Found(keys, name=labels, pointers=tuple(dict.fromkeys(names)))
+            return LookupResult(keys, name=labels, pointers=tuple(dict.fromkeys(names)))
         parsed = ipaddress.ip_address(address)
         if any(parsed in network for network in self._ranges):
-            return Found(keys, exists=False, name=labels)
+            return LookupResult(keys, exists=False, name=labels)
         member = self._members().by_address.get(address)
         if member is not None:
-            return Found(keys, name=labels, pointers=(node_name(member.name),), is_node=True)
-        return Found(keys, is_ours=False, exists=False, name=labels)
+            return LookupResult(keys, name=labels, pointers=(node_name(member.name),), is_node=True)
+        return LookupResult(keys, is_ours=False, exists=False, name=labels)
 
 
 def _rank(member: Member) -> tuple[bool, int]:
@@ -413,13 +426,13 @@ def _rank(member: Member) -> tuple[bool, int]:
     return (member.state is not MemberState.DEAD, member.life)
 
 
-@functools.lru_cache(ASKERS_MAX)
-def _asker(project: str, networks: tuple[str, ...]) -> Asker:
+@functools.lru_cache(CLIENT_IDENTITIES_MAX)
+def _asker(project: str, networks: tuple[str, ...]) -> DnsClient:
     """Return the interned identity of a container on these networks."""
-    return Asker(project, frozenset(networks))
+    return DnsClient(project, frozenset(networks))
 
 
-def _has_static(entry: Entry, address: str, asker: Asker) -> bool:
+def _has_static(entry: Entry, address: str, asker: DnsClient) -> bool:
     """Return whether `address` is a service's static address on one of the client's networks."""
     return any(
         static_address == address and (asker.networks is None or network in asker.networks)
@@ -427,7 +440,7 @@ def _has_static(entry: Entry, address: str, asker: Asker) -> bool:
     )
 
 
-def _is_visible(entry: Entry, asker: Asker) -> bool:
+def _is_visible(entry: Entry, asker: DnsClient) -> bool:
     """Return whether a service is visible to a client."""
     if asker.networks is None:
         return True
@@ -436,7 +449,7 @@ def _is_visible(entry: Entry, asker: Asker) -> bool:
     return not asker.networks.isdisjoint(entry.networks)
 
 
-def _is_name_visible(entry: Entry, text: str, asker: Asker) -> bool:
+def _is_name_visible(entry: Entry, text: str, asker: DnsClient) -> bool:
     """Return whether a service's name or alias is visible to a client."""
     if text in entry.texts:
         return _is_visible(entry, asker)
@@ -445,12 +458,12 @@ def _is_name_visible(entry: Entry, text: str, asker: Asker) -> bool:
     return any((network, text) in entry.aliases for network in asker.networks)
 
 
-def _select_endpoints(entry: Entry, views: Iterable[EndpointView], asker: Asker) -> Selection:
+def _select_endpoints(entry: Entry, views: Iterable[EndpointView], asker: DnsClient) -> Selection:
     """Select the endpoints of a service that are served to a client."""
     return select(views, asker.networks if entry.networks else None)
 
 
-def _endpoints_for_name(entry: Entry, text: str, asker: Asker) -> tuple[EndpointView, ...]:
+def _endpoints_for_name(entry: Entry, text: str, asker: DnsClient) -> tuple[EndpointView, ...]:
     """Return the endpoints that a name of a service stands for; those of an alias that have it."""
     if text in entry.texts or text not in entry.names():
         return entry.endpoints
@@ -469,9 +482,11 @@ def _addresses(views: Iterable[EndpointView]) -> list[str]:
     return [a for view in views for a in (view.endpoint.address, view.endpoint.address6) if a]
 
 
-def _service_result(entries: list[Entry], text: str, asker: Asker, keys: set[str]) -> Found:
+def _service_result(
+    entries: list[Entry], text: str, asker: DnsClient, keys: set[str]
+) -> LookupResult:
     considered = [
-        Considered(
+        ServiceMatch(
             entry.key,
             entry.vip,
             _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker),
@@ -484,22 +499,26 @@ def _service_result(entries: list[Entry], text: str, asker: Asker, keys: set[str
     return _found(keys, addresses, considered)
 
 
-def _tasks_result(entries: list[Entry], text: str, asker: Asker, keys: set[str]) -> Found:
+def _tasks_result(
+    entries: list[Entry], text: str, asker: DnsClient, keys: set[str]
+) -> LookupResult:
     considered = [
-        Considered(
+        ServiceMatch(
             entry.key, "", _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker)
         )
         for entry in entries
     ]
     addresses = [a for match in considered for a in _addresses(weighted(match.selection.used))]
     found = _found(keys, addresses, considered)
-    if asker == NODE_ASKER and found.turns:
+    if asker == HOST_CLIENT and found.turns:
         return dataclasses.replace(found, addresses=found.turns, turns=())
     return found
 
 
-def _slot_result(entries: list[Entry], text: str, slot: int, asker: Asker, keys: set[str]) -> Found:
-    considered: list[Considered] = []
+def _slot_result(
+    entries: list[Entry], text: str, slot: int, asker: DnsClient, keys: set[str]
+) -> LookupResult:
+    considered: list[ServiceMatch] = []
     for entry in entries:
         views = _endpoints_for_name(entry, text, asker)
         slot_selection = _select_endpoints(
@@ -507,14 +526,14 @@ def _slot_result(entries: list[Entry], text: str, slot: int, asker: Asker, keys:
         )
         if any(judged.reason != ANOTHER_NETWORK for judged in slot_selection.judged):
             considered.append(
-                Considered(
+                ServiceMatch(
                     entry.key,
                     "",
                     _drop_if_node_lost(slot_selection, _select_endpoints(entry, views, asker)),
                 )
             )
     if not considered:
-        return Found(frozenset(keys), exists=False)
+        return LookupResult(frozenset(keys), exists=False)
     addresses = [a for match in considered for a in _addresses(match.selection.used)]
     return _found(keys, addresses, considered)
 
@@ -531,14 +550,14 @@ def _drop_if_node_lost(slot_selection: Selection, service_selection: Selection) 
 
 
 def _srv_result(
-    entries: list[Entry], text: str, port: tuple[str, str], asker: Asker, keys: set[str]
-) -> Found:
+    entries: list[Entry], text: str, port: tuple[str, str], asker: DnsClient, keys: set[str]
+) -> LookupResult:
     """Return the service records of a port, by (name, protocol)."""
     records: list[Srv] = []
-    considered: list[Considered] = []
+    considered: list[ServiceMatch] = []
     for entry in entries:
         selection = _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker)
-        considered.append(Considered(entry.key, "", selection))
+        considered.append(ServiceMatch(entry.key, "", selection))
         for view in selection.used:
             endpoint = view.endpoint
             target = slot_name(entry.key.project, entry.key.service, endpoint.slot.slot)
@@ -548,13 +567,17 @@ def _srv_result(
                 if (endpoint_port.name.lower(), endpoint_port.protocol) == port
             ]
     exists = bool(records)
-    return Found(frozenset(keys), exists=exists, ports=tuple(records), considered=tuple(considered))
+    return LookupResult(
+        frozenset(keys), exists=exists, ports=tuple(records), considered=tuple(considered)
+    )
 
 
-def _found(keys: set[str], addresses: list[str], considered: list[Considered]) -> Found:
+def _found(keys: set[str], addresses: list[str], considered: list[ServiceMatch]) -> LookupResult:
     unique = tuple(dict.fromkeys(addresses))
     has_shares = any(
         view.endpoint.share is not None for match in considered for view in match.selection.used
     )
     turns = tuple(addresses) if has_shares else ()
-    return Found(frozenset(keys), addresses=unique, considered=tuple(considered), turns=turns)
+    return LookupResult(
+        frozenset(keys), addresses=unique, considered=tuple(considered), turns=turns
+    )

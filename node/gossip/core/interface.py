@@ -30,23 +30,23 @@ __all__ = [
     "Core",
     "Counts",
     "DatagramReceived",
+    "EchoRepliesStopped",
     "Effect",
     "Event",
     "EvidenceChanged",
     "FactRefused",
     "Join",
-    "KernelFellSilent",
     "Leave",
+    "LoopLagged",
     "MemberChanged",
     "OpenStream",
-    "ProbeReach",
     "PublishFact",
-    "RanLate",
-    "ReachProbed",
     "Remove",
     "Rng",
     "SendDatagram",
+    "StartTcpProbe",
     "StreamReceived",
+    "TcpProbeFinished",
     "TimerFired",
     "TimerKey",
     "ViewChanged",
@@ -126,7 +126,7 @@ class TimerFired:
 
 
 @dataclass(frozen=True, slots=True)
-class ReachProbed:
+class TcpProbeFinished:
     """The result of a TCP connect probe of `target`, which may be a timeout.
 
     ANSWERED: its user space sent `data` back on the connection, not to be trusted.
@@ -138,14 +138,14 @@ class ReachProbed:
 
 
 @dataclass(frozen=True, slots=True)
-class KernelFellSilent:
+class EchoRepliesStopped:
     """The host of `target` has stopped answering ICMP echo requests; see `members.pulse`."""
 
     target: NodeId
 
 
 @dataclass(frozen=True, slots=True)
-class RanLate:
+class LoopLagged:
     """The driver's event loop lagged by this much: the host is starved of CPU."""
 
     lateness_s: float
@@ -198,9 +198,9 @@ Event: TypeAlias = (
     DatagramReceived
     | StreamReceived
     | TimerFired
-    | ReachProbed
-    | KernelFellSilent
-    | RanLate
+    | TcpProbeFinished
+    | EchoRepliesStopped
+    | LoopLagged
     | ClockRead
     | Join
     | Leave
@@ -254,8 +254,8 @@ class ArmTimer:
 
 
 @dataclass(frozen=True, slots=True)
-class ProbeReach:
-    """Probe a member's gossip port by TCP connect, and report the result as `ReachProbed`.
+class StartTcpProbe:
+    """Probe a member's gossip port by TCP connect, and report the result as `TcpProbeFinished`.
 
     Once connected, `data` is sent as a stream's message; an answer counts as ANSWERED. Within
     `deadline_s`.
@@ -312,7 +312,7 @@ Effect: TypeAlias = (
     | OpenStream
     | AnswerStream
     | ArmTimer
-    | ProbeReach
+    | StartTcpProbe
     | MemberChanged
     | EvidenceChanged
     | FactRefused

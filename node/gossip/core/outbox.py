@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from dray.model import Member, MemberState
+from dray.node.gossip.core.broadcast_queue import BroadcastQueue, sends_max
 from dray.node.gossip.core.config import Identity, Parameters
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.gossip.core.interface import (
@@ -26,7 +27,6 @@ from dray.node.gossip.core.interface import (
 )
 from dray.node.gossip.core.members.roster import Roster
 from dray.node.gossip.core.members.rumours import rumour_of
-from dray.node.gossip.core.spread import SpreadQueue, sends_max
 from dray.node.gossip.core.wire.datagrams import encode, encode_rumour
 from dray.node.gossip.core.wire.messages import Gossip, Message, cluster_tag
 
@@ -86,7 +86,7 @@ class Outbox:
     ) -> None:
         self.identity = identity
         self.parameters = parameters
-        self.queue = SpreadQueue()
+        self.queue = BroadcastQueue()
         self.timers = Timers()
         self.tag = cluster_tag(identity.cluster_id)
         self.counts = Counts()

@@ -1,8 +1,8 @@
 """The gossip core: detects members that join, die or leave, and replicates the facts they publish.
 
 A `SwimCore` is a `Core`: events in, effects out, no clock, no socket, no randomness of its own.
-node/gossip/README.md has the rules in prose. This class passes events on to the parts: `Probing`,
-`Suspicions` and `Syncing`, which share one outbox.
+node/gossip/README.md has the rules in prose. This class passes events on to the parts: `Prober`,
+`Suspicions` and `AntiEntropy`, which share one outbox.
 """
 
 from __future__ import annotations
@@ -20,35 +20,36 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId
+from dray.node.gossip.core.broadcast_queue import ITEMS_MAX
 from dray.node.gossip.core.config import Identity, Parameters
-from dray.node.gossip.core.facts.own import OwnFacts
-from dray.node.gossip.core.facts.pieces import ASSEMBLIES_MAX, Pieces, pieces_of
-from dray.node.gossip.core.facts.store import FactStore, Merge
-from dray.node.gossip.core.facts.sync import PULL, Syncing
+from dray.node.gossip.core.facts.fragments import PARTIAL_FACTS_MAX, FactReassembler, fragment_fact
+from dray.node.gossip.core.facts.local_facts import OwnFacts
+from dray.node.gossip.core.facts.store import FactStore, MergeResult
+from dray.node.gossip.core.facts.sync import PULL, AntiEntropy
 from dray.node.gossip.core.interface import (
     Address,
     ClockRead,
     DatagramReceived,
+    EchoRepliesStopped,
     Effect,
     Event,
     FactRefused,
     Join,
-    KernelFellSilent,
     Leave,
+    LoopLagged,
     MemberChanged,
-    ProbeReach,
     PublishFact,
-    RanLate,
-    ReachProbed,
     Remove,
     Rng,
+    StartTcpProbe,
     StreamReceived,
+    TcpProbeFinished,
     TimerFired,
     ViewChanged,
 )
-from dray.node.gossip.core.members.awareness import JUMP_S, Awareness
 from dray.node.gossip.core.members.contacts import Contacts
 from dray.node.gossip.core.members.evidence import Evidence
+from dray.node.gossip.core.members.local_health import PAUSE_THRESHOLD_S, LocalHealth
 from dray.node.gossip.core.members.probing import (
     ASK,
     NACK,
@@ -56,32 +57,31 @@ from dray.node.gossip.core.members.probing import (
     PROBES_MAX,
     RELAYS_MAX,
     VERDICT,
-    Probing,
+    Prober,
 )
 from dray.node.gossip.core.members.roster import MEMBERS_KNOWN_MAX, Roster
-from dray.node.gossip.core.members.rumours import LIFE_MAX, Rumour, is_here, rumour_of
+from dray.node.gossip.core.members.rumours import LIFE_MAX, Rumour, is_present, rumour_of
 from dray.node.gossip.core.members.suspicion import SUSPICION, VERIFY, Suspicions
 from dray.node.gossip.core.outbox import Outbox, address_of
-from dray.node.gossip.core.spread import ITEMS_MAX
 from dray.node.gossip.core.wire.binary import Malformed
 from dray.node.gossip.core.wire.datagrams import decode, decode_streamed, encode_rumour
 from dray.node.gossip.core.wire.messages import (
     Ack,
-    Behind,
     Datagram,
     FactPiece,
     Gossip,
     Nack,
-    NotMe,
     Ping,
     PingRequest,
     Pull,
-    PullAnswer,
+    PullRequired,
+    PullResponse,
     Sender,
     SyncBuckets,
     SyncFacts,
     SyncMembers,
     Verify,
+    WrongTarget,
 )
 
 __all__ = ["SwimCore"]
@@ -89,21 +89,21 @@ __all__ = ["SwimCore"]
 SPREAD: Final = "spread"
 JOIN: Final = "join"
 HEAL: Final = "heal"
-FIRST_SPREAD_S: Final = 0.02  # delay before the first update after idling, to batch others
+FIRST_BROADCAST_DELAY_S: Final = 0.02  # delay before the first update after idling, to batch others
 SPREAD_DATAGRAMS_MAX: Final = 4  # per member and round, when there is a backlog
 BACKLOG_ITEMS: Final = 8  # two datagrams of endpoints: more than that is much
 SEEDS_MAX: Final = 256  # join addresses, including those saved before a restart
-SEEDS_ASKED: Final = 16  # seeds pinged at a time
+SEEDS_PER_ATTEMPT: Final = 16  # seeds pinged at a time
 SPREAD_PIECES_MAX: Final = 4  # of a fact that rides along: about 100 endpoints
-FAREWELL_PEERS: Final = 8  # notified immediately when this node leaves
-CONTACT_SHOWN_S: Final = 1.0  # the view's times of contact are at most this old
+LEAVE_FANOUT: Final = 8  # notified immediately when this node leaves
+CONTACT_REFRESH_S: Final = 1.0  # the view's times of contact are at most this old
 REMOVED_MAX: Final = 256  # members that one command removes
 ONE_WAY_PROBES: Final = (
     5  # unanswered in a row by a member that is heard: the link works in one direction
 )
 BLOCKED_PROBES: Final = 3  # answered on streams only, in a row
-CLONE_S: Final = 60.0  # for so long another daemon with this id is a fault
-LATE_FAULT_S: Final = 0.5  # a loop that runs this late is a fault
+CLONE_FAULT_TTL_S: Final = 60.0  # for so long another daemon with this id is a fault
+LAG_FAULT_THRESHOLD_S: Final = 0.5  # a loop that runs this late is a fault
 
 
 class SwimCore:
@@ -130,11 +130,11 @@ class SwimCore:
         self._out = out = Outbox(identity, parameters, store, roster)
         self.counts = out.counts
         late_after_s = parameters.probe_timeout_min_s / 2
-        self._awareness = awareness = Awareness(parameters.health_max, late_after_s)
+        self._awareness = awareness = LocalHealth(parameters.health_max, late_after_s)
         self._suspicions = Suspicions(out, contacts, evidence, awareness)
-        self._probing = Probing(out, contacts, evidence, awareness, self._suspicions)
-        self._syncing = Syncing(out, rng)
-        self._pieces = Pieces()
+        self._probing = Prober(out, contacts, evidence, awareness, self._suspicions)
+        self._syncing = AntiEntropy(out, rng)
+        self._pieces = FactReassembler()
         self._own_facts = OwnFacts(store, identity.node_id, identity.life)
         self._seeds: tuple[Address, ...] = ()
         self._is_leaving = False
@@ -180,13 +180,13 @@ class SwimCore:
             case StreamReceived():
                 if event.stream_id < 0 or self._syncing.is_awaited(event.stream_id):
                     self._on_data(event.data, event.source, event.stream_id, now_s)
-            case ReachProbed():
+            case TcpProbeFinished():
                 self._on_tcp_probe(event, now_s)
-            case KernelFellSilent():
-                self._probing.hasten(event.target, now_s)
+            case EchoRepliesStopped():
+                self._probing.probe_now(event.target, now_s)
             case ClockRead():
                 self._probing.read_clock(event.unix_s, now_s)
-            case RanLate():
+            case LoopLagged():
                 self._note_lateness(event.lateness_s, now_s)
             case Join():
                 own_address = self._identity.address
@@ -252,7 +252,7 @@ class SwimCore:
         faults: list[tuple[FaultKind, str]] = []
         for node_id, contact in self._contacts.items():
             member = self._store.member(node_id)
-            if member is None or not is_here(member):
+            if member is None or not is_present(member):
                 continue
             if contact.streamed >= BLOCKED_PROBES:
                 text = f"{member.name} answers gossip over TCP but not over UDP: open UDP port "
@@ -262,11 +262,11 @@ class SwimCore:
             ):
                 text = f"{member.name} is heard but does not answer: look for a filter or route "
                 faults.append((FaultKind.ONE_WAY_LINK, f"{text}that works in one direction"))
-        if now_s - self._cloned_at_s < CLONE_S:
+        if now_s - self._cloned_at_s < CLONE_FAULT_TTL_S:
             text = "another daemon uses this node's id: one of the two has a copied data "
             faults.append((FaultKind.CLONE, f"{text}folder; remove it there"))
         lateness_s = self._awareness.lateness_s(now_s)
-        if lateness_s >= LATE_FAULT_S:
+        if lateness_s >= LAG_FAULT_THRESHOLD_S:
             text = (
                 f"the gossip loop was {lateness_s:.1f} s late: the machine has too little CPU time"
             )
@@ -294,7 +294,7 @@ class SwimCore:
             "suspicions": (self._suspicions.suspects, MEMBERS_KNOWN_MAX),
             "timers": (len(self._out.timers), timers_max),
             "news": (len(self._out.queue), ITEMS_MAX),
-            "pieces": (len(self._pieces), ASSEMBLIES_MAX),
+            "pieces": (len(self._pieces), PARTIAL_FACTS_MAX),
         }
 
     def counted(self) -> dict[str, int]:
@@ -304,7 +304,10 @@ class SwimCore:
     def _take_effects(self, now_s: float) -> list[Effect]:
         has_news = self._roster.present and len(self._out.queue)
         if has_news and not self._out.timers.is_armed(SPREAD):
-            at_s = max(now_s + FIRST_SPREAD_S, self._spread_at_s + self._parameters.gossip_period_s)
+            at_s = max(
+                now_s + FIRST_BROADCAST_DELAY_S,
+                self._spread_at_s + self._parameters.gossip_period_s,
+            )
             self._out.arm(SPREAD, "", at_s)
         for node_id in self._roster.take_forgotten():
             self._contacts.forget(node_id)
@@ -326,7 +329,7 @@ class SwimCore:
         if kind == PROBE:
             self._probing.on_period(now_s)
         elif kind == ASK:
-            self._probing.on_ask(NodeId(about), now_s)
+            self._probing.on_probe_timeout(NodeId(about), now_s)
         elif kind == VERDICT:
             self._probing.on_verdict(NodeId(about), now_s)
         elif kind == NACK:
@@ -346,7 +349,7 @@ class SwimCore:
 
     def _note_lateness(self, lateness_s: float, now_s: float) -> None:
         """Record loop lag; after a long pause, restart all probes and suspicions."""
-        if self._awareness.note_lateness(lateness_s, now_s) and lateness_s > JUMP_S:
+        if self._awareness.note_lateness(lateness_s, now_s) and lateness_s > PAUSE_THRESHOLD_S:
             self._probing.drop_all()
             self._probing.begin(now_s)
             self._suspicions.restart_all(now_s)
@@ -355,7 +358,7 @@ class SwimCore:
         self._spread_at_s = now_s
         backlog = 1 + len(self._out.queue) // BACKLOG_ITEMS
         fanout = self._parameters.gossip_fanout
-        for member in self._roster.to_tell(self._identity.node_id, fanout):
+        for member in self._roster.choose_recipients(self._identity.node_id, fanout):
             for _ in range(min(backlog, SPREAD_DATAGRAMS_MAX)):
                 if len(self._out.queue) > 0:
                     self._out.send_to_member(member, Gossip())
@@ -363,8 +366,8 @@ class SwimCore:
     def _on_join(self, now_s: float) -> None:
         """Ping some seeds; others later, unless one has answered by then."""
         seeds = self._seeds
-        start = self._rng.randrange(len(seeds)) if len(seeds) > SEEDS_ASKED else 0
-        for seed in (seeds[start:] + seeds[:start])[:SEEDS_ASKED]:
+        start = self._rng.randrange(len(seeds)) if len(seeds) > SEEDS_PER_ATTEMPT else 0
+        for seed in (seeds[start:] + seeds[:start])[:SEEDS_PER_ATTEMPT]:
             self._out.send(seed, Ping(self._out.next_sequence(), None))
         if seeds:
             self._out.arm(JOIN, "", now_s + self._parameters.join_period_s)
@@ -379,7 +382,7 @@ class SwimCore:
             if self._suspicions.witnesses(dead.node_id)[1]:
                 data = self._out.compose_to_member(dead, ping)
                 deadline_s = self._parameters.reach_timeout_s
-                self._out.add(ProbeReach(dead.node_id, address_of(dead), deadline_s, data))
+                self._out.add(StartTcpProbe(dead.node_id, address_of(dead), deadline_s, data))
         if self._seeds and not self._out.timers.is_armed(JOIN):
             seed = self._seeds[self._rng.randrange(len(self._seeds))]
             if not self._roster.is_address_present(seed):
@@ -407,7 +410,7 @@ class SwimCore:
         self, datagram: Datagram, source: Address, stream_id: int, now_s: float
     ) -> None:
         before = self._store.member(datagram.sender.node_id)
-        was_here = before is not None and is_here(before)
+        was_here = before is not None and is_present(before)
         sender = self._record_contact(datagram.sender, before, now_s)
         if sender is None:
             self.counts.stale += 1
@@ -454,7 +457,7 @@ class SwimCore:
             return None
         self._contacts.of(sender.node_id).last_s = now_s
         shown_s = member.last_contact_at_s
-        if shown_s is None or now_s - shown_s >= CONTACT_SHOWN_S:
+        if shown_s is None or now_s - shown_s >= CONTACT_REFRESH_S:
             self._store.put_member(dataclasses.replace(member, last_contact_at_s=now_s))
         return member
 
@@ -467,7 +470,7 @@ class SwimCore:
                 if message.target in (None, self._identity.node_id):
                     self._out.send(source, Ack(message.sequence))
                 else:
-                    self._out.send(source, NotMe(message.sequence))
+                    self._out.send(source, WrongTarget(message.sequence))
             case Ack():
                 self._on_seed_answered(source, now_s)
                 self._probing.on_ack(message, sender, now_s, is_streamed=False)
@@ -475,15 +478,15 @@ class SwimCore:
                 self._probing.on_request(message, source, now_s)
             case Nack():
                 self._probing.on_nack(message)
-            case NotMe():
+            case WrongTarget():
                 self._probing.on_not_me(message, source)
             case Verify():
-                self._suspicions.asked_to_verify(message, sender.node_id, now_s)
-            case Behind():
+                self._suspicions.on_verify_request(message, sender.node_id, now_s)
+            case PullRequired():
                 self._syncing.pull(source, now_s)
             case SyncBuckets() | SyncMembers() | SyncFacts():
                 self._syncing.on_message(message, source)
-            case Gossip() | Pull() | PullAnswer():
+            case Gossip() | Pull() | PullResponse():
                 pass  # items were all; the others come on streams only
 
     def _on_stream_message(
@@ -495,7 +498,7 @@ class SwimCore:
         elif stream_id < 0 and isinstance(message, Ping):
             if message.target == self._identity.node_id:
                 self._out.answer(stream_id, Ack(message.sequence))
-        elif stream_id > 0 and isinstance(message, PullAnswer):
+        elif stream_id > 0 and isinstance(message, PullResponse):
             self._syncing.on_answer(stream_id, message, now_s)
 
     def _on_seed_answered(self, source: Address, now_s: float) -> None:
@@ -503,17 +506,17 @@ class SwimCore:
             self._out.timers.disarm(JOIN)
             self._syncing.pull(source, now_s)
 
-    def _on_tcp_probe(self, event: ReachProbed, now_s: float) -> None:
+    def _on_tcp_probe(self, event: TcpProbeFinished, now_s: float) -> None:
         member = self._store.member(event.target)
         if member is None:
             return
         if event.reach is ReachKind.ANSWERED:
             self._on_tcp_ack(event, now_s)
             return
-        self._probing.found_reach(event.target, event.reach)
-        self._suspicions.found_reach(member, event.reach, now_s)
+        self._probing.on_tcp_probe_result(event.target, event.reach)
+        self._suspicions.on_tcp_probe_result(member, event.reach, now_s)
 
-    def _on_tcp_ack(self, event: ReachProbed, now_s: float) -> None:
+    def _on_tcp_ack(self, event: TcpProbeFinished, now_s: float) -> None:
         """Take a target's own answer to a ping on a stream: it lives."""
         datagram = decode(event.data)
         if isinstance(datagram, Malformed) or datagram.cluster_tag != self._out.tag:
@@ -525,7 +528,7 @@ class SwimCore:
         if sender is None or not isinstance(datagram.message, Ack):
             return
         self._probing.on_ack(datagram.message, sender, now_s, is_streamed=True)
-        self._suspicions.found_reach(sender, ReachKind.ANSWERED, now_s)
+        self._suspicions.on_tcp_probe_result(sender, ReachKind.ANSWERED, now_s)
 
     # ---- commands
 
@@ -537,7 +540,7 @@ class SwimCore:
         self._store.put_member(left)
         self._out.queue.put(left.node_id, encode_rumour(rumour_of(left)))
         self._out.add(MemberChanged(me, left))
-        for member in self._roster.sample(FAREWELL_PEERS):
+        for member in self._roster.sample(LEAVE_FANOUT):
             self._out.send_to_member(member, Gossip())
         self._is_leaving = True
 
@@ -562,7 +565,7 @@ class SwimCore:
 
     def _broadcast(self, fact: Fact) -> None:
         """Queue a fact for broadcast, unless it is large: then anti-entropy replicates it."""
-        pieces = pieces_of(fact)
+        pieces = fragment_fact(fact)
         if len(pieces) <= SPREAD_PIECES_MAX:
             for index, piece in enumerate(pieces):
                 self._out.queue.put((fact.key, index), piece)
@@ -581,7 +584,7 @@ class SwimCore:
             defence = self._own_facts.defend(fact, now_s)
             if defence is not None:
                 self._broadcast(defence)
-        elif self._store.merge(fact, now_s) is Merge.TAKEN:
+        elif self._store.merge(fact, now_s) is MergeResult.TAKEN:
             self._broadcast(fact)
 
     # ---- internals

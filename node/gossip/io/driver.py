@@ -26,37 +26,37 @@ from dray.node.gossip.core.interface import (
     ClockRead,
     Core,
     DatagramReceived,
+    EchoRepliesStopped,
     Effect,
     Event,
-    KernelFellSilent,
+    LoopLagged,
     OpenStream,
-    ProbeReach,
-    RanLate,
-    ReachProbed,
     SendDatagram,
+    StartTcpProbe,
     StreamReceived,
+    TcpProbeFinished,
     TimerFired,
     TimerKey,
 )
-from dray.node.gossip.core.members.pulse import BEAT_S, Pulse
+from dray.node.gossip.core.members.echo_monitor import ECHO_INTERVAL_S, EchoMonitor
 from dray.node.gossip.core.wire.binary import Malformed
-from dray.node.gossip.core.wire.sealing import SALT_BYTES, Opened, Sealer
+from dray.node.gossip.core.wire.sealing import SALT_BYTES, Decrypted, Sealer
 from dray.node.gossip.io import sockets
-from dray.node.gossip.io.echoes import Echoes
+from dray.node.gossip.io.echoes import EchoSocket
 
 __all__ = ["Driver", "Traffic"]
 
-DRAINED_MAX: Final = 64  # datagrams read before the loop does other work
+DATAGRAMS_PER_READ_MAX: Final = 64  # datagrams read before the loop does other work
 ACCEPTED_AT_ONCE_MAX: Final = 16  # likewise, connections: a starved daemon has its datagrams, too
 RECEIVED_BYTES_MAX: Final = 65_536
 CONNECTIONS_MAX: Final = 64  # of its own at a time; beyond it a connect counts as unanswered
 ACCEPTED_MAX: Final = 64  # of peers at a time; further ones are closed at once
 ACCEPT_PAUSE_S: Final = 1.0  # after the kernel has refused to hand over a connection
 PEERS_MAX: Final = 4_096  # whose keys are remembered; beyond it the longest silent one is forgotten
-REQUEST_S: Final = 5.0  # a peer's request and its answer take at most this long
-TICK_S: Final = BEAT_S
+REQUEST_TIMEOUT_S: Final = 5.0  # a peer's request and its answer take at most this long
+TICK_S: Final = ECHO_INTERVAL_S
 CLOCK_TICKS: Final = 600  # between reads of the wall clock, which may be stepped
-LATE_S: Final = 0.04  # less lag than this is normal scheduling jitter
+LAG_THRESHOLD_S: Final = 0.04  # less lag than this is normal scheduling jitter
 
 
 @dataclass(slots=True)
@@ -135,8 +135,8 @@ class Driver:
         self._answers: dict[int, bytes] = {}
         self._peer_keys: OrderedDict[Address, int] = OrderedDict()
         self._is_closed = False
-        self._echoes = Echoes(host)
-        self._pulse = Pulse(self._echoes)
+        self._echoes = EchoSocket(host)
+        self._pulse = EchoMonitor(self._echoes)
         self._tick: asyncio.TimerHandle | None = None
         self._loop.add_reader(bound, self._drain)
         self._start_accepting()
@@ -172,7 +172,7 @@ class Driver:
     # ---- datagrams and timers
 
     def _drain(self) -> None:
-        for _ in range(DRAINED_MAX):
+        for _ in range(DATAGRAMS_PER_READ_MAX):
             try:
                 data, source = self._socket.recvfrom(RECEIVED_BYTES_MAX)
             except OSError:  # empty, or an ICMP error about an earlier datagram
@@ -194,7 +194,7 @@ class Driver:
                 if earlier is not None:
                     earlier.cancel()
                 self._timers[effect.key] = self._loop.call_at(effect.at_s, self._fire, effect)
-            elif isinstance(effect, ProbeReach):
+            elif isinstance(effect, StartTcpProbe):
                 self._connect(self._probe(effect))
             elif isinstance(effect, OpenStream):
                 self._connect(self._ask(effect))
@@ -222,10 +222,10 @@ class Driver:
     def _on_tick(self, due_s: float) -> None:
         late_s = self._loop.time() - due_s
         self.traffic.late_s = max(self.traffic.late_s, late_s)
-        if late_s > LATE_S:
-            self.handle(RanLate(late_s))
+        if late_s > LAG_THRESHOLD_S:
+            self.handle(LoopLagged(late_s))
         if (silent := self._pulse.beat(self._core.neighbour())) is not None:
-            self.handle(KernelFellSilent(silent))
+            self.handle(EchoRepliesStopped(silent))
         self._ticks += 1
         if self._ticks % CLOCK_TICKS == 0:
             self._read_clock()
@@ -249,11 +249,11 @@ class Driver:
         self.traffic.connections += 1
         self._spawn(work)
 
-    async def _probe(self, effect: ProbeReach) -> None:
+    async def _probe(self, effect: StartTcpProbe) -> None:
         sealed = self._seal(effect.data, self._peer_keys.get(effect.to))
         reach, answer = await sockets.probe(effect.to, sealed, effect.deadline_s)
         opened = self._open(answer) if answer else None
-        self.handle(ReachProbed(effect.target, reach, opened.plain if opened else b""))
+        self.handle(TcpProbeFinished(effect.target, reach, opened.plain if opened else b""))
 
     async def _ask(self, effect: OpenStream) -> None:
         sealed = self._seal(effect.data, self._peer_keys.get(effect.to))
@@ -296,7 +296,7 @@ class Driver:
     ) -> None:
         connection.setblocking(False)
         try:
-            async with asyncio.timeout(REQUEST_S):
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 data = await sockets.read_message(connection)
                 opened = self._open(data) if data is not None else None
                 if opened is None:
@@ -315,16 +315,16 @@ class Driver:
             return plain
         return self._sealer.seal(plain, os.urandom(SALT_BYTES), key_id)
 
-    def _open(self, data: bytes) -> Opened | None:
+    def _open(self, data: bytes) -> Decrypted | None:
         if self._sealer is None:
-            return Opened(data, 0)
+            return Decrypted(data, 0)
         opened = self._sealer.open(data)
         if isinstance(opened, Malformed):
             self.traffic.dropped += 1
             return None
         return opened
 
-    def _note_key(self, peer: Address, opened: Opened) -> None:
+    def _note_key(self, peer: Address, opened: Decrypted) -> None:
         """Remember a peer's primary key, which it can certainly decrypt with."""
         while peer not in self._peer_keys and len(self._peer_keys) >= PEERS_MAX:
             self._peer_keys.popitem(last=False)

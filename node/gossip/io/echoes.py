@@ -8,9 +8,9 @@ import socket
 import struct
 from typing import Final
 
-from dray.node.core.icmp import echo_reply, echo_request
+from dray.node.core.icmp import echo_request, parse_echo_reply
 
-__all__ = ["Echoes"]
+__all__ = ["EchoSocket"]
 
 REPLIES_MAX: Final = 16  # read at a time; other programs' pings of the same machine are among them
 _SOL_RAW: Final = 255  # linux/icmp.h: the set bits of a filter are the types that are dropped
@@ -19,7 +19,7 @@ _ONLY_REPLIES: Final = struct.pack("=I", 0xFFFF_FFFE)
 _PACKET_BYTES_MAX: Final = 68  # the longest IP header, and that of ICMP
 
 
-class Echoes:
+class EchoSocket:
     """A raw ICMP socket. If none can be opened (not root, IPv6), no reply is ever reported."""
 
     def __init__(self, own_host: str) -> None:
@@ -46,7 +46,7 @@ class Echoes:
         is_heard = False
         with contextlib.suppress(OSError):  # empty, or an ICMP error about an earlier request
             for _ in range(REPLIES_MAX):
-                source, _ = echo_reply(self._socket.recv(_PACKET_BYTES_MAX), self._identifier)
+                source, _ = parse_echo_reply(self._socket.recv(_PACKET_BYTES_MAX), self._identifier)
                 is_heard |= source == host
         return is_heard
 

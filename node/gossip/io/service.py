@@ -61,15 +61,15 @@ from dray.node.gossip.io.peer_addresses import read_addresses, write_addresses
 __all__ = ["GossipConfig", "GossipService"]
 
 REFRESH_S: Final = 1.0  # ages in views and evidence are at most this old
-LATENESS_KEPT: Final = 60  # refreshes whose greatest lateness is remembered: a minute
-SAVE_S: Final = 10.0  # addresses of the others are written this often, when they changed
-SPREAD_S: Final = 1.0  # the longest that `withdrawn` and `leave` wait
-LOOK_AGAIN_S: Final = 0.05
+LAG_SAMPLES: Final = 60  # refreshes whose greatest lateness is remembered: a minute
+SAVE_INTERVAL_S: Final = 10.0  # addresses of the others are written this often, when they changed
+BROADCAST_TIMEOUT_S: Final = 1.0  # the longest that `withdrawn` and `leave` wait
+POLL_INTERVAL_S: Final = 0.05
 COMMANDS_MAX: Final = 4_096  # given before gossip runs
 # How long a thread of Python keeps the lock that gossip waits for: with 4 threads that burn it, a
 # fifth of the default makes gossip a quarter as late (`python -m benchmarks.gossip thread`).
-SWITCH_S: Final = 0.001
-SEQUENCES_APART: Final = 1_000_000  # from one core's views to those of the next
+GIL_SWITCH_INTERVAL_S: Final = 0.001
+SEQUENCE_GAP: Final = 1_000_000  # from one core's views to those of the next
 
 T = TypeVar("T")
 
@@ -131,7 +131,7 @@ class GossipService:
         self._carryover = Carryover(view)
         self._snapshot = _Snapshot()
         self._evidence_number = 0
-        self._late_s: deque[float] = deque(maxlen=LATENESS_KEPT)
+        self._late_s: deque[float] = deque(maxlen=LAG_SAMPLES)
         self._published: dict[str, bytes] = {}
         self._seeds: tuple[Address, ...] = ()
         self._removed: tuple[NodeId, ...] = ()
@@ -289,12 +289,12 @@ class GossipService:
             while not ended.done():  # also when it had not yet begun
                 if self._loop is not None:
                     self._loop.call_soon_threadsafe(stop.set)
-                await asyncio.wait([ended], timeout=LOOK_AGAIN_S)
+                await asyncio.wait([ended], timeout=POLL_INTERVAL_S)
 
     def _main(self, stop: asyncio.Event) -> None:
         """Run the thread: a loop of its own."""
         sockets.raise_priority(is_alone=False)
-        sys.setswitchinterval(SWITCH_S)  # for the whole process
+        sys.setswitchinterval(GIL_SWITCH_INTERVAL_S)  # for the whole process
         asyncio.run(self._drive(stop))
 
     async def _drive(self, stop: asyncio.Event) -> None:
@@ -304,7 +304,7 @@ class GossipService:
         seeds = await asyncio.to_thread(self._saved_addresses)
         self._runs += 1
         rng = random.Random(self._rng.random())
-        first = self._runs * SEQUENCES_APART + self._announced.sequence
+        first = self._runs * SEQUENCE_GAP + self._announced.sequence
         self._core = SwimCore(config.identity, config.parameters, rng, first)
         self._carryover = Carryover(self._core.view())
         bound = sockets.bind(config.identity.address, is_sealed=self._sealer is not None)
@@ -342,7 +342,7 @@ class GossipService:
             if self._config.addresses_path is not None and time.monotonic() >= save_at_s:
                 addresses = self._present_addresses()
                 if addresses not in (saved, ()):
-                    save_at_s = time.monotonic() + SAVE_S
+                    save_at_s = time.monotonic() + SAVE_INTERVAL_S
                     await asyncio.to_thread(self._save, self._config.addresses_path, addresses)
                     saved = addresses
 
@@ -434,11 +434,11 @@ class GossipService:
             self._driver.handle(event)
 
     async def _wait_for_broadcast(self, name: str) -> None:
-        end_s = time.monotonic() + SPREAD_S
+        end_s = time.monotonic() + BROADCAST_TIMEOUT_S
         while self._loop is not None and time.monotonic() < end_s:
             if not await self._query_core(lambda core: core.is_spreading(name)):
                 return
-            await asyncio.sleep(LOOK_AGAIN_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _query_core(self, question: Callable[[Core], T]) -> T | None:
         """Run a query on the core in its thread; return None if the core is not running."""

@@ -31,7 +31,7 @@ __all__ = [
 # for eight minutes. Linux caps it at net.core.somaxconn, 4,096 by default.
 BACKLOG: Final = 4_096
 NICENESS: Final = -10
-PIECE_BYTES: Final = 65_536
+READ_CHUNK_BYTES: Final = 65_536
 RECEIVE_BUFFER_BYTES: Final = 4_194_304
 _LENGTH: Final = struct.Struct(">I")
 
@@ -109,7 +109,7 @@ async def _read(connection: socket.socket, size: int) -> bytes:
     """Return exactly `size` bytes. Memory grows with what arrives, not with what is announced."""
     loop, data = asyncio.get_running_loop(), bytearray()
     while len(data) < size:
-        piece = await loop.sock_recv(connection, min(size - len(data), PIECE_BYTES))
+        piece = await loop.sock_recv(connection, min(size - len(data), READ_CHUNK_BYTES))
         if not piece:
             raise EOFError
         data += piece

@@ -31,12 +31,12 @@ HOST_HEADER: Final = "dray"  # of the daemon's requests to the proxy
 REFRESH_MIN_MS: Final = 250
 REFRESH_MAX_MS: Final = 1_000
 # Below servers' keep-alive timeouts (5 s in Node.js), so a request never races with a close.
-IDLE_S: Final = 2
-IDLE_MAX: Final = 32  # per container; with an idle timeout Caddy defaults to two
-DIAL_S: Final = 1
-STREAMS_H: Final = 24  # how long a WebSocket outlives a configuration reload
-SHARED_FROM: Final = 100  # routes without options, on one port, that share a handler
-TRY_S: Final = 10  # retries while no container accepts, as during a replacement
+IDLE_TIMEOUT_S: Final = 2
+IDLE_CONNECTIONS_MAX: Final = 32  # per container; with an idle timeout Caddy defaults to two
+DIAL_TIMEOUT_S: Final = 1
+STREAM_CLOSE_DELAY_H: Final = 24  # how long a WebSocket outlives a configuration reload
+SHARED_HANDLER_ROUTES_MIN: Final = 100  # routes without options, on one port, that share a handler
+TRY_DURATION_S: Final = 10  # retries while no container accepts, as during a replacement
 _ACCESS: Final = "http.log.access"  # Caddy's name for its access log
 # The latency (empty without a response), the gRPC status if any, and the upstream address.
 _UPSTREAM: Final = (
@@ -44,7 +44,7 @@ _UPSTREAM: Final = (
     "{http.response.header.Grpc-Status}{http.response.header.Trailer:Grpc-Status} "
     "{http.reverse_proxy.upstream.hostport}"
 )
-CHALLENGE: Final = r"^/\.well-known/acme-challenge/([A-Za-z0-9_-]+)$"
+ACME_CHALLENGE_PATH: Final = r"^/\.well-known/acme-challenge/([A-Za-z0-9_-]+)$"
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +159,7 @@ def _acme_route(names: list[str], thumbprint: str) -> Json:
         "headers": {"Content-Type": ["text/plain"]},
         "body": f"{{http.regexp.acme.1}}.{thumbprint}",
     }
-    pattern = {"name": "acme", "pattern": CHALLENGE}
+    pattern = {"name": "acme", "pattern": ACME_CHALLENGE_PATH}
     return {
         "match": [{"host": names, "path_regexp": pattern}],
         "handle": [response],
@@ -220,7 +220,7 @@ def _build_routes(
     many, those without options share one: they set variables, and what comes last reads them.
     """
     plain = [target for target in targets if target.vip and not _has_options(target.route)]
-    shared = set(map(id, plain if len(plain) >= SHARED_FROM else ()))
+    shared = set(map(id, plain if len(plain) >= SHARED_HANDLER_ROUTES_MIN else ()))
     routes = [*before]
     for target in targets:
         if id(target) in shared:
@@ -307,22 +307,22 @@ def _proxy_handler(name: str, port: str, vip: str, policy: Json, proxy: _ProxySe
             "port": port,
             "refresh": f"{proxy.refresh_ms}ms",
             "resolver": {"addresses": [proxy.resolver]},
-            "dial_timeout": f"{DIAL_S}s",
+            "dial_timeout": f"{DIAL_TIMEOUT_S}s",
         },
         "load_balancing": {
             "selection_policy": policy,
-            "try_duration": f"{TRY_S}s",
+            "try_duration": f"{TRY_DURATION_S}s",
             "try_interval": "100ms",
         },
         "transport": {
             "protocol": "http",
-            "dial_timeout": f"{DIAL_S}s",
+            "dial_timeout": f"{DIAL_TIMEOUT_S}s",
             "keep_alive": {
-                "idle_timeout": f"{IDLE_S}s",
-                "max_idle_conns_per_host": IDLE_MAX,
+                "idle_timeout": f"{IDLE_TIMEOUT_S}s",
+                "max_idle_conns_per_host": IDLE_CONNECTIONS_MAX,
                 "probe_interval": "30s",
             },
         },
         **({"upstreams": [{"dial": f"{vip}:{port}"}]} if vip else {}),
-        **({"stream_close_delay": f"{STREAMS_H}h"} if proxy.keeps_streams else {}),
+        **({"stream_close_delay": f"{STREAM_CLOSE_DELAY_H}h"} if proxy.keeps_streams else {}),
     }

@@ -20,7 +20,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from dray.node.network.core.observed import Observed
+from dray.node.network.core.observed import ObservedNetwork
 from dray.node.network.core.steps import Step, StepKind
 from dray.node.network.core.table.ruleset import BRIDGE, TUNNEL, Layout
 
@@ -40,7 +40,7 @@ _DRAY_RULE: Final = re.compile(
 _DRAY_RULE_HANDLE: Final = re.compile(rf'iifname "{TUNNEL}" ip daddr \S+ accept # handle (\d+)')
 
 
-def accept_steps(layout: Layout, observed: Observed) -> Iterator[Step]:
+def accept_steps(layout: Layout, observed: ObservedNetwork) -> Iterator[Step]:
     """Yield steps for the rules that are missing in the host's other firewall chains."""
     yield from _plan_forward_rules(observed)
     yield from _plan_input_rules(layout, observed)
@@ -49,7 +49,7 @@ def accept_steps(layout: Layout, observed: Observed) -> Iterator[Step]:
         yield from _plan_docker_bypass(layout, observed)
 
 
-def _plan_forward_rules(observed: Observed) -> Iterator[Step]:
+def _plan_forward_rules(observed: ObservedNetwork) -> Iterator[Step]:
     chain = observed.forward_chain
     matches = [f"-o {BRIDGE}", f"-i {TUNNEL}", f"-o {TUNNEL}"]
     if chain == "FORWARD":
@@ -64,7 +64,7 @@ def _plan_forward_rules(observed: Observed) -> Iterator[Step]:
             )
 
 
-def _plan_input_rules(layout: Layout, observed: Observed) -> Iterator[Step]:
+def _plan_input_rules(layout: Layout, observed: ObservedNetwork) -> Iterator[Step]:
     gateway = f"-d {layout.gateway}/32"
     names = "the machine's firewall does not accept containers' DNS queries"
     for rule, problem in (
@@ -79,7 +79,7 @@ def _plan_input_rules(layout: Layout, observed: Observed) -> Iterator[Step]:
             yield Step(StepKind.ACCEPT_RULE, f"-I INPUT {rule}", problem)
 
 
-def _plan_docker_bypass(layout: Layout, observed: Observed) -> Iterator[Step]:
+def _plan_docker_bypass(layout: Layout, observed: ObservedNetwork) -> Iterator[Step]:
     problem = "Docker drops what other nodes send to containers of this node"
     if observed.raw_rules is not None:
         rule = f"PREROUTING -d {layout.subnet} -i {TUNNEL} -j ACCEPT"
@@ -102,7 +102,7 @@ def _rules_before(rules: Sequence[str], end: str) -> Sequence[str]:
 
 
 def own_accepts(rules: Iterable[str]) -> list[str]:
-    """Return dray's own rules among iptables rules; see `Observed`."""
+    """Return dray's own rules among iptables rules; see `ObservedNetwork`."""
     return [rule for rule in rules if _DRAY_RULE.fullmatch(rule)]
 
 

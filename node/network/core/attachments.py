@@ -11,10 +11,10 @@ from typing import Any, Final
 from dray.model import ServiceKey
 from dray.names import TaskId
 from dray.node.network.core.ipam import Pool, adopt, empty_pool, release
-from dray.node.network.core.table.isolation import LocalTask, hardware_address
-from dray.node.network.core.table.load_balancing import HeldPort
+from dray.node.network.core.table.isolation import LocalTask, derive_mac_address
+from dray.node.network.core.table.load_balancing import NodePort
 
-__all__ = ["AttachedTask", "Attachments", "adopted", "pack", "released", "unpack"]
+__all__ = ["AttachedTask", "Attachments", "adopt_address", "pack", "release_address", "unpack"]
 
 _FORMAT: Final = 1
 
@@ -31,7 +31,7 @@ class AttachedTask:
 
     service: ServiceKey
     filtered: LocalTask
-    ports: tuple[HeldPort, ...] = ()
+    ports: tuple[NodePort, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class Attachments:
     tasks: Mapping[TaskId, AttachedTask] = field(default_factory=lambda: MappingProxyType({}))
 
 
-def adopted(attachments: Attachments, task_id: TaskId, address: str) -> Attachments:
+def adopt_address(attachments: Attachments, task_id: TaskId, address: str) -> Attachments:
     """Return the state in which a task has the address that the engine reports for its container.
 
     A task that the file does not have is on no Compose network until it is attached again.
@@ -59,12 +59,12 @@ def adopted(attachments: Attachments, task_id: TaskId, address: str) -> Attachme
     }
     known = tasks.get(task_id)
     if known is None or known.filtered.address != address:
-        filtered = LocalTask(address, hardware_address(address), (), may_leave=True)
+        filtered = LocalTask(address, derive_mac_address(address), (), may_leave=True)
         tasks[task_id] = AttachedTask(ServiceKey("", ""), filtered)
     return Attachments(pool, tasks)
 
 
-def released(attachments: Attachments, task_id: TaskId, now_unix_s: float) -> Attachments:
+def release_address(attachments: Attachments, task_id: TaskId, now_unix_s: float) -> Attachments:
     """Return the state without a task; its address is released."""
     tasks = {other: task for other, task in attachments.tasks.items() if other != task_id}
     return replace(attachments, pool=release(attachments.pool, task_id, now_unix_s), tasks=tasks)
@@ -128,5 +128,5 @@ def _parse_task(content: Mapping[str, Any]) -> AttachedTask:
             tuple(str(network) for network in content["networks"]),
             bool(content["may_leave"]),
         ),
-        tuple(HeldPort(str(p), str(h), int(n), int(t)) for p, h, n, t in content["ports"]),
+        tuple(NodePort(str(p), str(h), int(n), int(t)) for p, h, n, t in content["ports"]),
     )

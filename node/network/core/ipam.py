@@ -1,8 +1,8 @@
 """Allocates IP addresses from a node's subnet to its tasks (IPAM).
 
 Each node has its own subnet, so nodes cannot collide. The first address is the gateway's. A
-released address is quarantined for `REST_S`, because clients may have cached it, or only for
-`REST_MIN_S` if no other address is left.
+released address is quarantined for `QUARANTINE_S`, because clients may have cached it, or only for
+`QUARANTINE_MIN_S` if no other address is left.
 
 `Pool` is immutable: each function returns a new one.
 """
@@ -20,8 +20,8 @@ from dray.errors import InvalidRequest
 from dray.names import TaskId
 
 __all__ = [
-    "REST_MIN_S",
-    "REST_S",
+    "QUARANTINE_MIN_S",
+    "QUARANTINE_S",
     "Allocated",
     "NoAddress",
     "Pool",
@@ -32,8 +32,8 @@ __all__ = [
     "release",
 ]
 
-REST_S: Final = 120.0  # for which resolvers and connection pools may cache an address
-REST_MIN_S: Final = 5.0  # gossip and dray's DNS forget it within two seconds
+QUARANTINE_S: Final = 120.0  # for which resolvers and connection pools may cache an address
+QUARANTINE_MIN_S: Final = 5.0  # gossip and dray's DNS forget it within two seconds
 PREFIX_LENGTH_MIN: Final = 16  # of a node's subnet; 65,533 addresses
 PREFIX_LENGTH_MAX: Final = 29  # five addresses
 SEARCHED_MAX: Final = 2**16  # addresses; the rest of a larger IPv6 subnet is not used
@@ -121,7 +121,7 @@ def allocate(pool: Pool, task_id: TaskId, now_unix_s: float) -> Allocated | NoAd
             f"all addresses of {pool.subnet} are in use: the node cannot run more tasks",
             True,
         )
-    wait_s = max(0.0, oldest_s + REST_MIN_S - now_unix_s)
+    wait_s = max(0.0, oldest_s + QUARANTINE_MIN_S - now_unix_s)
     return NoAddress(
         f"all addresses of {pool.subnet} are in use, or were until a moment ago: the "
         f"next one is free in {wait_s:.0f} s",
@@ -164,7 +164,9 @@ def _next_free(pool: Pool, now_unix_s: float) -> str | None:
     network = _network(pool.subnet)
     base = int(network.network_address)
     # A release in the future was dated by a wrong clock, and must not block its address until then.
-    resting = (address for address, at_s in pool.resting.items() if abs(now_unix_s - at_s) < REST_S)
+    resting = (
+        address for address, at_s in pool.resting.items() if abs(now_unix_s - at_s) < QUARANTINE_S
+    )
     taken = {*pool.held.values(), *resting}
     # Neither the network's own address, the gateway's nor the broadcast address.
     count = min(network.num_addresses, SEARCHED_MAX) - 3
@@ -180,7 +182,7 @@ def _oldest_quarantined(pool: Pool, now_unix_s: float) -> str | None:
     ready = [
         (since_s, address)
         for address, since_s in pool.resting.items()
-        if since_s + REST_MIN_S <= now_unix_s
+        if since_s + QUARANTINE_MIN_S <= now_unix_s
     ]
     return min(ready)[1] if ready else None
 

@@ -14,10 +14,10 @@ from dray.errors import PeerMisbehaved
 __all__ = [
     "DockerNetwork",
     "Link",
-    "Observed",
+    "ObservedNetwork",
     "Route",
-    "links_with",
-    "parse_ends",
+    "find_links_with_address",
+    "parse_fdb",
     "parse_links",
     "parse_neighbours",
     "parse_routes",
@@ -113,7 +113,7 @@ class DockerNetwork:
 
 
 @dataclass(frozen=True, slots=True)
-class Observed:
+class ObservedNetwork:
     """A snapshot of the host's network state: everything that a plan depends on.
 
     Attributes:
@@ -219,7 +219,7 @@ def parse_neighbours(text: str) -> dict[str, str]:
     return {str(item["dst"]): str(item["lladdr"]) for item in items if "lladdr" in item}
 
 
-def parse_ends(text: str) -> dict[str, str]:
+def parse_fdb(text: str) -> dict[str, str]:
     """Parse `bridge -j fdb show` into tunnel endpoint addresses by MAC address.
 
     Raises:
@@ -291,7 +291,7 @@ def strays(links: Mapping[str, Link], ends: Collection[int]) -> tuple[str, ...]:
     return tuple(sorted(link.name for link in unbridged_links(links) if link.index in ends))
 
 
-def links_with(address: str, links: Mapping[str, Link]) -> Iterator[Link]:
+def find_links_with_address(address: str, links: Mapping[str, Link]) -> Iterator[Link]:
     """Yield the interfaces that have an address."""
     for link in links.values():
         if any(cidr.partition("/")[0] == address for cidr in link.addresses):

@@ -19,13 +19,19 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final
 
-from dray.machine.core.ranges import MachineRoute, range_conflicts
+from dray.machine.core.ranges import HostRoute, range_conflicts
 from dray.names import DOCKER_NETWORK
 from dray.node.interfaces import NetworkConfig
 from dray.node.network.core.accept_rules import accept_steps
-from dray.node.network.core.observed import DockerNetwork, Link, Observed, Route, links_with
+from dray.node.network.core.observed import (
+    DockerNetwork,
+    Link,
+    ObservedNetwork,
+    Route,
+    find_links_with_address,
+)
 from dray.node.network.core.steps import ENCAPSULATION_BYTES, Step, StepKind
-from dray.node.network.core.table.isolation import hardware_address
+from dray.node.network.core.table.isolation import derive_mac_address
 from dray.node.network.core.table.ruleset import BRIDGE, TUNNEL, Layout
 from dray.ports import TUNNEL_PORT
 
@@ -39,9 +45,9 @@ __all__ = [
     "StepKind",
     "docker_network",
     "layout",
-    "machine_routes",
     "peer_steps",
     "plan",
+    "to_host_routes",
 ]
 
 TUNNEL_ID: Final = 7_777
@@ -91,7 +97,7 @@ def docker_network(config: NetworkConfig, mtu: int) -> DockerNetwork:
 
 
 def plan(
-    config: NetworkConfig, observed: Observed, path_mtus: Mapping[str, int] = _NO_MTUS
+    config: NetworkConfig, observed: ObservedNetwork, path_mtus: Mapping[str, int] = _NO_MTUS
 ) -> Plan:
     """Return the steps that bring the host's network to the desired state.
 
@@ -126,36 +132,36 @@ def plan(
     return Plan(tuple(steps), waiting=waiting)
 
 
-def machine_routes(routes: Iterable[Route]) -> list[MachineRoute]:
+def to_host_routes(routes: Iterable[Route]) -> list[HostRoute]:
     """Return the unicast routes, as `ranges` takes them."""
     return [
-        MachineRoute(route.destination, route.device, not route.gateway)
+        HostRoute(route.destination, route.device, not route.gateway)
         for route in routes
         if route.kind == "unicast"
     ]
 
 
-def _find_blockers(config: NetworkConfig, observed: Observed) -> Iterator[str]:
+def _find_blockers(config: NetworkConfig, observed: ObservedNetwork) -> Iterator[str]:
     if ipaddress.ip_address(config.address).version != 4:
         yield (
             f"the advertised address {config.address} is IPv6, and tunnels between nodes need "
             "IPv4: start the node with an IPv4 address (--advertise)"
         )
-    elif not list(links_with(config.address, observed.links)):
+    elif not list(find_links_with_address(config.address, observed.links)):
         yield (
             f"no interface of this machine has the advertised address {config.address}: "
             "`dray readdress` changes it, or with an etcd of your own the setting `advertise`"
         )
     yield from range_conflicts(
         (config.range_cidr, config.vip_range_cidr),
-        machine_routes(observed.routes),
+        to_host_routes(observed.routes),
         own_devices=frozenset({BRIDGE, TUNNEL}),
         peers=(config.address, *(peer.address for peer in config.peers)),
     )
     yield from _find_bridge_conflicts(config, observed)
 
 
-def _find_bridge_conflicts(config: NetworkConfig, observed: Observed) -> Iterator[str]:
+def _find_bridge_conflicts(config: NetworkConfig, observed: ObservedNetwork) -> Iterator[str]:
     network = observed.docker_network
     if network is not None and network.containers and network.subnet != config.subnet:
         names = ", ".join(network.containers[:3])
@@ -169,12 +175,12 @@ def _find_bridge_conflicts(config: NetworkConfig, observed: Observed) -> Iterato
         yield f"another program's {bridge.kind or 'device'} has the name {BRIDGE}: rename it"
 
 
-def _container_mtu(config: NetworkConfig, observed: Observed) -> int:
-    underlay = next(links_with(config.address, observed.links), None)
+def _container_mtu(config: NetworkConfig, observed: ObservedNetwork) -> int:
+    underlay = next(find_links_with_address(config.address, observed.links), None)
     return max(MTU_MIN, (underlay.mtu if underlay else 1_500) - ENCAPSULATION_BYTES)
 
 
-def _plan_modules(observed: Observed) -> Iterator[Step]:
+def _plan_modules(observed: ObservedNetwork) -> Iterator[Step]:
     if _BRIDGE_NETFILTER_SYSCTL not in observed.sysctls:
         yield Step(
             StepKind.MODULE,
@@ -184,7 +190,7 @@ def _plan_modules(observed: Observed) -> Iterator[Step]:
         )
 
 
-def _network_differs(config: NetworkConfig, observed: Observed, mtu: int) -> bool:
+def _network_differs(config: NetworkConfig, observed: ObservedNetwork, mtu: int) -> bool:
     network = observed.docker_network
     if not observed.is_engine_there:
         return False
@@ -208,7 +214,9 @@ def _network_differs(config: NetworkConfig, observed: Observed, mtu: int) -> boo
     )
 
 
-def _plan_docker_network(config: NetworkConfig, observed: Observed, mtu: int) -> Iterator[Step]:
+def _plan_docker_network(
+    config: NetworkConfig, observed: ObservedNetwork, mtu: int
+) -> Iterator[Step]:
     if observed.docker_network is not None and _network_differs(config, observed, mtu):
         yield Step(
             StepKind.REMOVE_DOCKER_NETWORK,
@@ -226,10 +234,10 @@ def _plan_docker_network(config: NetworkConfig, observed: Observed, mtu: int) ->
     )
 
 
-def _plan_bridge(config: NetworkConfig, observed: Observed) -> Iterator[Step]:
+def _plan_bridge(config: NetworkConfig, observed: ObservedNetwork) -> Iterator[Step]:
     bridge = observed.links[BRIDGE]
     address = layout(config).gateway_interface
-    hardware = hardware_address(layout(config).gateway)
+    hardware = derive_mac_address(layout(config).gateway)
     if bridge.hardware != hardware:
         # Always the same one, so that containers still find a bridge that was made again.
         yield Step(
@@ -264,7 +272,7 @@ def _plan_bridge(config: NetworkConfig, observed: Observed) -> Iterator[Step]:
         )
 
 
-def _plan_tunnel(config: NetworkConfig, observed: Observed, mtu: int) -> Iterator[Step]:
+def _plan_tunnel(config: NetworkConfig, observed: ObservedNetwork, mtu: int) -> Iterator[Step]:
     tunnel = observed.links.get(TUNNEL)
     is_right = tunnel is not None and _is_our_tunnel(tunnel, config)
     if tunnel is not None and not is_right:
@@ -311,11 +319,15 @@ def _next_hop(subnet: str) -> str:
 @functools.lru_cache(maxsize=4_096)
 def _tunnel_mac(subnet: str) -> str:
     """Return the hardware address of a node's end of the tunnel."""
-    return hardware_address(_next_hop(subnet))
+    return derive_mac_address(_next_hop(subnet))
 
 
 def _plan_routes(
-    config: NetworkConfig, observed: Observed, path_mtus: Mapping[str, int], *, has_bridge: bool
+    config: NetworkConfig,
+    observed: ObservedNetwork,
+    path_mtus: Mapping[str, int],
+    *,
+    has_bridge: bool,
 ) -> Iterator[Step]:
     gateway = layout(config).gateway
     routes = {(route.destination, route.metric): route for route in observed.routes}
@@ -385,7 +397,7 @@ def _filter_peers(subnets: Collection[str], config: NetworkConfig) -> NetworkCon
 
 
 def _plan_peers(
-    config: NetworkConfig, observed: Observed, path_mtus: Mapping[str, int]
+    config: NetworkConfig, observed: ObservedNetwork, path_mtus: Mapping[str, int]
 ) -> Iterator[Step]:
     tunnel = observed.links.get(TUNNEL)
     if tunnel is None or not _is_our_tunnel(tunnel, config):
@@ -458,7 +470,9 @@ def _diff_tunnel_entries(actual: _TunnelEntries, wanted: _TunnelEntries) -> Iter
             )
 
 
-def _plan_sysctls(observed: Observed, names: Iterable[str] = tuple(SYSCTLS)) -> Iterator[Step]:
+def _plan_sysctls(
+    observed: ObservedNetwork, names: Iterable[str] = tuple(SYSCTLS)
+) -> Iterator[Step]:
     for name in names:
         value = SYSCTLS[name]
         if f".{BRIDGE}." in name and BRIDGE not in observed.links:

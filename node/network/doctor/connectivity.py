@@ -14,14 +14,14 @@ from types import MappingProxyType
 from typing import Final
 
 from dray.machine.admin_firewall import active_tools
-from dray.machine.core.firewall_rules import closing_chains, open_ports
+from dray.machine.core.firewall_rules import default_drop_chains, open_ports_command
 from dray.machine.tools import run_tool
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.ipam import gateway
 from dray.node.network.core.plan import layout
 from dray.node.network.core.table.ruleset import BRIDGE, TUNNEL, Layout
-from dray.node.network.doctor.container_probe import ContainerView, probe_as_container
-from dray.node.network.linux.ping import SIZE_MIN, passing_sizes
+from dray.node.network.doctor.container_probe import ContainerProbeResult, probe_as_container
+from dray.node.network.linux.ping import SIZE_MIN, probe_path_mtus
 from dray.node.network.peer_paths import path_mtu_problem
 from dray.ports import TUNNEL_PORT
 
@@ -40,7 +40,7 @@ class Connectivity:
         path_mtus: The path MTU of each node for which it is below `tunnel_mtu`.
         without_containers: Nodes that respond, but whose containers do not.
         not_from_containers: Nodes that respond to this node, but not to its containers.
-        names: The result of a container's DNS query; see `ContainerView`.
+        names: The result of a container's DNS query; see `ContainerProbeResult`.
         tools: Firewall tools in use on this host; see `admin_firewall.py`.
         closed_input: nftables chains that drop traffic from containers to the node.
         closed_forward: nftables chains that drop traffic between containers.
@@ -75,16 +75,16 @@ async def probe_connectivity(
         for peer in config.peers
         if peer.subnet and peer.node_id != config.node_id
     }
-    sizes = await passing_sizes(peers, tunnel_mtu)
+    sizes = await probe_path_mtus(peers, tunnel_mtu)
     responding = [address for address, size in sizes.items() if size]
     containers = {
         address: _sample_containers(peers[address], config, known) for address in responding
     }
-    answers = await passing_sizes(
+    answers = await probe_path_mtus(
         [container for sample in containers.values() for container in sample], 28
     )
     local_addresses = [address for address in known if layout(config).is_own(address)]
-    inside: ContainerView = await asyncio.to_thread(
+    inside: ContainerProbeResult = await asyncio.to_thread(
         probe_as_container, layout(config), responding, tunnel_mtu, local_addresses
     )
     ruleset = await asyncio.to_thread(run_tool, "nft", "-s", "-t", "list", "ruleset")
@@ -106,8 +106,8 @@ async def probe_connectivity(
         ),
         names=inside.names,
         tools=await asyncio.to_thread(active_tools),
-        closed_input=closing_chains(ruleset, "input"),
-        closed_forward=closing_chains(ruleset, "forward"),
+        closed_input=default_drop_chains(ruleset, "input"),
+        closed_forward=default_drop_chains(ruleset, "forward"),
     )
 
 
@@ -121,7 +121,7 @@ def _sample_containers(
 
 def connectivity_problems(config: NetworkConfig, found: Connectivity) -> Iterator[tuple[str, str]]:
     """Yield (problem, suggested fix) for each failed test."""
-    opened = open_ports((f"{TUNNEL_PORT}/udp",), found.tools)
+    opened = open_ports_command((f"{TUNNEL_PORT}/udp",), found.tools)
     for peer in found.unreachable:
         yield (
             f"{peer.address} does not answer through the tunnel",

@@ -19,16 +19,16 @@ from typing import Final
 
 from dray.errors import DrayError
 from dray.machine.tools import CommandFailed, run_tool
-from dray.node.network.core.table.isolation import hardware_address
+from dray.node.network.core.table.isolation import derive_mac_address
 from dray.node.network.core.table.ruleset import BRIDGE, TABLE, Layout
-from dray.node.network.linux.ping import passing_sizes
+from dray.node.network.linux.ping import probe_path_mtus
 
-__all__ = ["ContainerView", "probe_as_container"]
+__all__ = ["ContainerProbeResult", "probe_as_container"]
 
 INTERFACE: Final = "dray-test"
-ANSWER_WITHIN_S: Final = 20.0
-NAME_TRIES: Final = 3
-NAME_WAIT_S: Final = 1.0
+PROBE_TIMEOUT_S: Final = 20.0
+DNS_ATTEMPTS: Final = 3
+DNS_TIMEOUT_S: Final = 1.0
 _DNS_PORT: Final = 53
 _DNS_QUERY: Final = (  # an id, one question: the addresses of "node.dray.internal"
     b"\x17\x2a\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x04node\x04dray\x08internal\x00\x00\x01\x00\x01"
@@ -36,7 +36,7 @@ _DNS_QUERY: Final = (  # an id, one question: the addresses of "node.dray.intern
 
 
 @dataclass(frozen=True, slots=True)
-class ContainerView:
+class ContainerProbeResult:
     """What a container of this node reaches.
 
     Attributes:
@@ -51,7 +51,7 @@ class ContainerView:
 
 def probe_as_container(
     layout: Layout, gateways: Collection[str], packet_bytes: int, taken: Collection[str]
-) -> ContainerView:
+) -> ContainerProbeResult:
     """Return what a container of this node reaches; blocks.
 
     Args:
@@ -76,13 +76,13 @@ def probe_as_container(
         _attach_to_bridge(inside, address, packet_bytes),
     ):
         try:
-            output, _ = inside.communicate(json.dumps(request), timeout=ANSWER_WITHIN_S)
+            output, _ = inside.communicate(json.dumps(request), timeout=PROBE_TIMEOUT_S)
             result = json.loads(output)
         except (subprocess.TimeoutExpired, ValueError) as error:
             raise CommandFailed("could not test what a container can reach") from error
         finally:
             inside.kill()
-    return ContainerView(result["names"], result["sizes"])
+    return ContainerProbeResult(result["names"], result["sizes"])
 
 
 def _free_address(layout: Layout, taken: Collection[str]) -> str:
@@ -96,7 +96,7 @@ def _free_address(layout: Layout, taken: Collection[str]) -> str:
 @contextlib.contextmanager
 def _attach_to_bridge(inside: subprocess.Popen[str], address: str, mtu: int) -> Iterator[None]:
     """Give a process's namespace an interface on the bridge, known to the filter."""
-    hardware = hardware_address(address)
+    hardware = derive_mac_address(address)
     source = f"element ip {TABLE} sources {{ {address} . {hardware} }}"
     assert inside.stdout is not None
     inside.stdout.readline()  # it is in its own namespace now
@@ -115,14 +115,14 @@ def _attach_to_bridge(inside: subprocess.Popen[str], address: str, mtu: int) -> 
 
 
 async def _test_dns(resolver: str) -> str:
-    """Return the result of a DNS query; see `ContainerView`."""
+    """Return the result of a DNS query; see `ContainerProbeResult`."""
     loop = asyncio.get_running_loop()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
         asking.setblocking(False)
         asking.connect((resolver, _DNS_PORT))
-        for _ in range(NAME_TRIES):
+        for _ in range(DNS_ATTEMPTS):
             try:
-                async with asyncio.timeout(NAME_WAIT_S):
+                async with asyncio.timeout(DNS_TIMEOUT_S):
                     await loop.sock_sendall(asking, _DNS_QUERY)
                     await loop.sock_recv(asking, 512)
             except TimeoutError:
@@ -143,7 +143,7 @@ async def _run_probes() -> None:
     ):
         await asyncio.to_thread(run_tool, "ip", *command.split())
     names = await _test_dns(request["resolver"])
-    sizes = await passing_sizes(request["gateways"], request["bytes"])
+    sizes = await probe_path_mtus(request["gateways"], request["bytes"])
     print(json.dumps({"names": names, "sizes": sizes}), flush=True)
 
 

@@ -18,8 +18,10 @@ from dray.node.network.core.tracked_flows import DELETE, DUMP, IPV4, FlowFilter
 
 __all__ = ["delete_flows"]
 
-ANSWER_WITHIN_S: Final = 30.0
-AT_ONCE_MAX: Final = 64  # deletions; the socket's buffer has room for an error about each of them
+NETLINK_TIMEOUT_S: Final = 30.0
+DELETE_BATCH_SIZE: Final = (
+    64  # deletions; the socket's buffer has room for an error about each of them
+)
 
 # linux/netlink.h
 _NETLINK_NETFILTER: Final = 12
@@ -36,10 +38,10 @@ def delete_flows(wanted: FlowFilter) -> int:
     """
     try:
         with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as kernel:
-            kernel.settimeout(ANSWER_WITHIN_S)
+            kernel.settimeout(NETLINK_TIMEOUT_S)
             deletions = [body for part in _dump(kernel) for body in wanted.deletions(part)]
-            for at in range(0, len(deletions), AT_ONCE_MAX):
-                _delete(kernel, deletions[at : at + AT_ONCE_MAX])
+            for at in range(0, len(deletions), DELETE_BATCH_SIZE):
+                _delete(kernel, deletions[at : at + DELETE_BATCH_SIZE])
     except OSError as error:
         raise Unavailable(
             f"the kernel's connection tracking: {error.strerror or error}",

@@ -13,7 +13,7 @@ from typing import Final
 
 from dray.errors import Unavailable
 
-__all__ = ["is_listening", "listening_ports", "open_connections", "served_connections"]
+__all__ = ["count_inbound_connections", "is_listening", "listening_ports", "open_connections"]
 
 _ESTABLISHED: Final = "01"  # include/net/tcp_states.h
 _LISTENING: Final = "0A"
@@ -28,7 +28,7 @@ def open_connections(pid: int) -> int:
     Raises:
         Unavailable: The process has ended.
     """
-    return served_connections(_tables(pid))
+    return count_inbound_connections(_tables(pid))
 
 
 def is_listening(pid: int) -> bool:
@@ -70,7 +70,7 @@ def _tables(pid: int) -> list[str]:
     return tables
 
 
-def served_connections(tables: Iterable[str]) -> int:
+def count_inbound_connections(tables: Iterable[str]) -> int:
     """Return how many connections others have to listening ports. Pure.
 
     Args:

@@ -13,10 +13,10 @@ from typing import Final
 from dray.machine.tools import CommandFailed
 from dray.node.network.core.observed import set_elements, table_chains
 from dray.node.network.core.table.ruleset import (
-    ARRIVED,
-    SKELETON_CHAINS,
+    ARRIVED_SET,
+    BASE_CHAINS,
     TABLE,
-    tracking_timeouts,
+    conntrack_timeout_commands,
 )
 from dray.node.network.core.table.state import TableState
 from dray.node.network.core.tracked_flows import FlowFilter
@@ -65,7 +65,7 @@ class Firewall:
         """Return the chains of the present table; none without one."""
         return frozenset(self._list_chains())
 
-    def guarded_peers(self) -> frozenset[str]:
+    def list_tunnel_peers(self) -> frozenset[str]:
         """Return the nodes whose packets the table lets into the tunnel; none without one."""
         if not self.exists():
             return frozenset()
@@ -79,9 +79,11 @@ class Firewall:
 
     def arrivals(self) -> frozenset[str]:
         """Return the watched addresses that received a connection since the last call."""
-        addresses = set_elements(self._nft.listed(f"list set ip {TABLE} {ARRIVED}"))
+        addresses = set_elements(self._nft.listed(f"list set ip {TABLE} {ARRIVED_SET}"))
         if addresses:
-            self._nft.carry_out(f"delete element ip {TABLE} {ARRIVED} {{ {', '.join(addresses)} }}")
+            self._nft.carry_out(
+                f"delete element ip {TABLE} {ARRIVED_SET} {{ {', '.join(addresses)} }}"
+            )
         return addresses
 
     def is_whole(self) -> bool:
@@ -100,12 +102,14 @@ class Firewall:
         self._nft.carry_out(tables.rebuild_text())
         tables.written()
         with contextlib.suppress(CommandFailed):  # not all kernels have such timeouts
-            self._nft.carry_out("\n".join(tracking_timeouts(tables.layout, _timeouts_s())) + "\n")
+            self._nft.carry_out(
+                "\n".join(conntrack_timeout_commands(tables.layout, _timeouts_s())) + "\n"
+            )
         if rest := tables.change_text():
             self._nft.carry_out(rest)
             tables.written()
         self._chains = {
-            name: rules for name, rules in self._list_chains().items() if name in SKELETON_CHAINS
+            name: rules for name, rules in self._list_chains().items() if name in BASE_CHAINS
         }
 
     def update(self, tables: TableState) -> None:

@@ -13,7 +13,7 @@ import struct
 from typing import Final
 
 from dray.node.network.linux.rtnetlink import (
-    GONE,
+    INTERFACE_GONE_ERRNOS,
     bridge_ports,
     change,
     interface_index,
@@ -58,7 +58,7 @@ def _set_hairpin(ports: frozenset[str]) -> frozenset[str]:
                 error = change(opened, _RTM_SETLINK, _hairpin_body(index)) if index else 0
             except OSError:
                 break
-            if not error or error in GONE:
+            if not error or error in INTERFACE_GONE_ERRNOS:
                 done.add(port)
     return frozenset(done)
 

@@ -15,9 +15,9 @@ from dray.machine.tools import CommandFailed, run_tool
 from dray.node.network.core.accept_rules import DOCKER_TABLE
 from dray.node.network.core.observed import (
     Link,
-    Observed,
+    ObservedNetwork,
     Route,
-    parse_ends,
+    parse_fdb,
     parse_links,
     parse_neighbours,
     parse_routes,
@@ -27,7 +27,7 @@ from dray.node.network.core.observed import (
 from dray.node.network.core.plan import SYSCTLS, Step, StepKind
 from dray.node.network.core.table.ruleset import TUNNEL
 
-__all__ = ["IPTABLES", "are_still_unbridged", "carry_out", "docker_chains", "observe", "routes"]
+__all__ = ["IPTABLES", "apply_steps", "are_still_unbridged", "docker_chains", "observe", "routes"]
 
 _SYSCTL_DIRECTORY: Final = Path("/proc/sys")
 _BRIDGE_FILTER: Final = "net.bridge.bridge-nf-call-iptables"
@@ -39,7 +39,7 @@ _STEP_ORDER: Final = (
 IPTABLES: Final = ("iptables", "-w", "5")  # waits that long for its lock, seconds
 
 
-def observe() -> Observed:
+def observe() -> ObservedNetwork:
     """Read the kernel's part of the state; the engine's, and that of dray's table, are left out.
 
     Raises:
@@ -51,7 +51,7 @@ def observe() -> Observed:
     chain = _DOCKER_USER_CHAIN if has_users_chain else "FORWARD"
     links = parse_links(run_tool("ip", "-j", "-d", "address", "show"))
     neighbours, ends = _tunnel_entries() if TUNNEL in links else ({}, {})
-    return Observed(
+    return ObservedNetwork(
         links=links,
         routes=routes(),
         sysctls=dict(_read_sysctls((*SYSCTLS, _BRIDGE_FILTER))),
@@ -73,12 +73,12 @@ def routes() -> tuple[Route, ...]:
     return parse_routes(run_tool("ip", "-j", "-4", "route", "show", "table", "main"))
 
 
-def carry_out(steps: Sequence[Step], forward_chain: str) -> None:
+def apply_steps(steps: Sequence[Step], forward_chain: str) -> None:
     """Apply the kernel steps of a plan, in the order of `_STEP_ORDER`.
 
     Args:
         steps: What to do.
-        forward_chain: `Observed.forward_chain`.
+        forward_chain: `ObservedNetwork.forward_chain`.
 
     Raises:
         DrayError: A step failed; all others were tried.
@@ -138,7 +138,7 @@ def _tunnel_entries() -> tuple[dict[str, str], dict[str, str]]:
     """Return the tunnel's neighbours and its forwarding table; none if it is removed meanwhile."""
     with contextlib.suppress(CommandFailed):
         output = run_tool("ip", "-j", "-4", "neighbour", "show", "nud", "permanent", "dev", TUNNEL)
-        return parse_neighbours(output), parse_ends(
+        return parse_neighbours(output), parse_fdb(
             run_tool("bridge", "-j", "fdb", "show", "dev", TUNNEL)
         )
     return {}, {}

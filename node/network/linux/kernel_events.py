@@ -14,11 +14,11 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Final, Self
 
-from dray.node.network.core.loose_links import LooseLinks
 from dray.node.network.core.netlink import HEADER
+from dray.node.network.core.unbridged_links import UnbridgedLinks
 from dray.node.network.linux.nft import NETLINK_NETFILTER
 
-__all__ = ["NetworkChanges"]
+__all__ = ["NetworkWatcher"]
 
 _SOL_NETLINK: Final = 270
 _ADD_MEMBERSHIP: Final = 1
@@ -36,7 +36,7 @@ _MESSAGE_BYTES_MAX: Final = 65_536
 _READS_MAX: Final = 64  # messages in one turn of the event loop
 
 
-class NetworkChanges:
+class NetworkWatcher:
     """A context manager that signals network changes."""
 
     def __init__(self, is_own: Callable[[int], bool]) -> None:
@@ -48,7 +48,7 @@ class NetworkChanges:
         self._is_own = is_own
         self._sockets: list[socket.socket] = []
         self._changed = asyncio.Event()
-        self._unbridged = LooseLinks()
+        self._unbridged = UnbridgedLinks()
         self._timer: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Self:
@@ -80,7 +80,7 @@ class NetworkChanges:
             self._timer = None
 
     @property
-    def are_there(self) -> bool:
+    def has_changes(self) -> bool:
         """Whether something has changed since the last `wait`."""
         return self._changed.is_set()
 

@@ -22,7 +22,7 @@ from typing import Final
 from dray.errors import DeadlineExceeded, FailedPrecondition
 from dray.machine.core.packages import PACKAGES
 from dray.machine.tools import (
-    SAID_CHARACTERS_MAX,
+    OUTPUT_CHARACTERS_MAX,
     TOOL_TIMEOUT_S,
     CommandFailed,
 )
@@ -101,7 +101,7 @@ class Nft:
                 raise CommandFailed(f"nft: its process ended{self._stop_helper()}") from error
         if failed:
             words = " ".join(errors.decode(errors="replace").split())
-            raise CommandFailed(f"nft: {words[:SAID_CHARACTERS_MAX] or 'failed'}")
+            raise CommandFailed(f"nft: {words[:OUTPUT_CHARACTERS_MAX] or 'failed'}")
         return output.decode(errors="replace")
 
     def _ensure_started(self) -> _Helper:

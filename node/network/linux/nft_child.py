@@ -22,7 +22,7 @@ REQUEST = struct.Struct("=II")  # output flags, length of the text in bytes
 REPLY = struct.Struct("=III")  # 1 after a failure, lengths of output and messages in bytes
 NO_LIBRARY = 3  # exit status without the library
 NETLINK_NETFILTER = 12
-QUIET_S = 1.0  # after so long without a request memory is given back
+TRIM_AFTER_IDLE_S = 1.0  # after so long without a request memory is given back
 
 
 def own_ports() -> list[int]:
@@ -42,7 +42,7 @@ def own_ports() -> list[int]:
     ]
 
 
-def library_of(name: str) -> ctypes.CDLL:
+def load_library(name: str) -> ctypes.CDLL:
     """Return the library with the signatures of its functions; without it the process ends."""
     try:
         library = ctypes.CDLL(name)
@@ -63,7 +63,7 @@ def library_of(name: str) -> ctypes.CDLL:
     return library
 
 
-def received(requests: BufferedReader, size_bytes: int) -> bytes:
+def read_exactly(requests: BufferedReader, size_bytes: int) -> bytes:
     """Return that many bytes; when the other end is closed, the process ends."""
     data = requests.read(size_bytes)
     if len(data) < size_bytes:
@@ -82,10 +82,10 @@ def serve(requests: BufferedReader, answers: BufferedWriter, library: ctypes.CDL
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc's
     while True:
         answers.flush()
-        if trim is not None and not select.select([requests], [], [], QUIET_S)[0]:
+        if trim is not None and not select.select([requests], [], [], TRIM_AFTER_IDLE_S)[0]:
             trim(0)
-        flags, size_bytes = REQUEST.unpack(received(requests, REQUEST.size))
-        text = received(requests, size_bytes)
+        flags, size_bytes = REQUEST.unpack(read_exactly(requests, REQUEST.size))
+        text = read_exactly(requests, size_bytes)
         library.nft_ctx_output_set_flags(context, flags)
         failed = library.nft_run_cmd_from_buffer(context, text)
         output = library.nft_ctx_get_output_buffer(context)
@@ -97,7 +97,7 @@ def main() -> None:
     """Serve until the other end is closed."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
-    connection, library = int(sys.argv[1]), library_of(sys.argv[2])
+    connection, library = int(sys.argv[1]), load_library(sys.argv[2])
     with open(connection, "rb") as requests, open(os.dup(connection), "wb") as answers:
         serve(requests, answers, library)
 

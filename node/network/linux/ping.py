@@ -11,9 +11,9 @@ from types import TracebackType
 from typing import Final, Self
 
 from dray.errors import FailedPrecondition
-from dray.node.core.icmp import SMALLEST, echo_reply, echo_request
+from dray.node.core.icmp import PACKET_BYTES_MIN, echo_request, parse_echo_reply
 
-__all__ = ["SIZE_MIN", "icmp_socket", "packet_sizes", "passing_sizes"]
+__all__ = ["SIZE_MIN", "icmp_socket", "packet_sizes", "probe_path_mtus"]
 
 ECHO_TRIES: Final = 3
 ECHO_WAIT_S: Final = 0.7  # after each try; a round trip around the world takes half of it
@@ -35,7 +35,7 @@ def packet_sizes(largest: int) -> tuple[int, ...]:
     return tuple(sizes)
 
 
-async def passing_sizes(
+async def probe_path_mtus(
     addresses: Collection[str], largest: int, opened: socket.socket | None = None
 ) -> dict[str, int]:
     """Return the path MTU to each address, in bytes; 0 if it does not respond.
@@ -57,7 +57,7 @@ async def passing_sizes(
             if not missing:
                 break
             # From the second turn on a small one too: it tells a low path MTU from no answer.
-            sizes = (largest, SMALLEST) if attempt else (largest,)
+            sizes = (largest, PACKET_BYTES_MIN) if attempt else (largest,)
             await echoes.ask(dict.fromkeys(missing, sizes), largest)
         heard = {address: echoes.heard(address) for address in addresses}
         limited = [address for address, sizes in heard.items() if sizes and largest not in sizes]
@@ -67,7 +67,7 @@ async def passing_sizes(
 
 
 def icmp_socket() -> socket.socket:
-    """Return a raw ICMP socket for `passing_sizes`.
+    """Return a raw ICMP socket for `probe_path_mtus`.
 
     Raises:
         FailedPrecondition: The process may not ping: it is not root.
@@ -126,7 +126,7 @@ class _Pinger:
     def _read(self) -> None:
         with contextlib.suppress(BlockingIOError):
             for _ in range(_REPLIES_MAX):
-                source, size = echo_reply(self._socket.recv(1_500), self._identifier)
+                source, size = parse_echo_reply(self._socket.recv(1_500), self._identifier)
                 if source:
                     self._replies.setdefault(source, set()).add(size)
                     self._wanted.discard((source, size))

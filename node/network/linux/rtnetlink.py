@@ -10,10 +10,10 @@ from typing import Final
 from dray.node.network.core.netlink import ACK, HEADER, error_number, request
 from dray.node.network.core.table.ruleset import BRIDGE
 
-__all__ = ["GONE", "bridge_ports", "change", "interface_index", "rtnetlink_socket"]
+__all__ = ["INTERFACE_GONE_ERRNOS", "bridge_ports", "change", "interface_index", "rtnetlink_socket"]
 
-ANSWER_WITHIN_S: Final = 30.0  # the kernel makes one change of the network after the other
-GONE: Final = (errno.ENODEV, errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP)
+NETLINK_TIMEOUT_S: Final = 30.0  # the kernel makes one change of the network after the other
+INTERFACE_GONE_ERRNOS: Final = (errno.ENODEV, errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP)
 """Errors of changes to an interface that has gone or has left its bridge."""
 
 _ANSWER_BYTES_MAX: Final = 4_096
@@ -22,7 +22,7 @@ _ANSWER_BYTES_MAX: Final = 4_096
 def rtnetlink_socket() -> socket.socket:
     """Return a socket for `change`; the caller closes it."""
     opened = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
-    opened.settimeout(ANSWER_WITHIN_S)
+    opened.settimeout(NETLINK_TIMEOUT_S)
     return opened
 
 

@@ -11,7 +11,7 @@ from dray.model import FaultKind, Gpu, NetworkMount, NodeCapacity, NodeUsage
 __all__ = [
     "INODES_FREE_MIN_SHARE",
     "DiskReading",
-    "MachineReading",
+    "HostReading",
     "Reserve",
     "capacity_of",
     "disk_faults",
@@ -45,7 +45,7 @@ class DiskReading:
 
 
 @dataclass(frozen=True, slots=True)
-class MachineReading:
+class HostReading:
     """A snapshot of the host's counters.
 
     Attributes:
@@ -80,7 +80,7 @@ class MachineReading:
 
 
 def reserve_of(
-    reading: MachineReading, cpu_millis: int | None = None, memory_bytes: int | None = None
+    reading: HostReading, cpu_millis: int | None = None, memory_bytes: int | None = None
 ) -> Reserve:
     """Return the reserve: as configured, or by the machine's size.
 
@@ -96,7 +96,7 @@ def reserve_of(
 
 
 def capacity_of(
-    reading: MachineReading,
+    reading: HostReading,
     reserve: Reserve,
     tasks_max: int,
     gpus: tuple[Gpu, ...] = (),
@@ -113,7 +113,7 @@ def capacity_of(
     )
 
 
-def usage_of(before: MachineReading | None, now: MachineReading) -> NodeUsage:
+def usage_of(before: HostReading | None, now: HostReading) -> NodeUsage:
     """Return the machine's use, rounded so that noise causes no reports (10 millis, 1 MiB).
 
     Args:

@@ -13,10 +13,10 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-__all__ = ["OFF_MAX_S", "WAY_MAX_S", "ClockCheck"]
+__all__ = ["SKEW_MAX_S", "TRANSIT_MAX_S", "ClockCheck"]
 
-OFF_MAX_S: Final = 2.0  # tolerated offset; NTP keeps it far below
-WAY_MAX_S: Final = 2.0  # assumed limit for the delay of a message that is not an answer
+SKEW_MAX_S: Final = 2.0  # tolerated offset; NTP keeps it far below
+TRANSIT_MAX_S: Final = 2.0  # assumed limit for the delay of a message that is not an answer
 _SET_BACK_S: Final = 60.0  # no message is this late: the scheduler's clock was corrected
 _SAMPLES_MAX: Final = 8
 
@@ -42,7 +42,7 @@ class ClockCheck:
             asked_at_s: When it was requested; None: it is not an answer.
         """
         if sent_unix_s > 0:
-            transit_max_s = WAY_MAX_S if asked_at_s is None else at_s - asked_at_s
+            transit_max_s = TRANSIT_MAX_S if asked_at_s is None else at_s - asked_at_s
             if self._samples and sent_unix_s - at_s < max(self._samples)[0] - _SET_BACK_S:
                 self._samples.clear()
             self._samples.append((sent_unix_s - at_s, transit_max_s))
@@ -59,9 +59,9 @@ class ClockCheck:
         scheduler_offset_s, transit_max_s = max(self._samples)
         most_s = unix_s - at_s - scheduler_offset_s
         least_s = most_s - transit_max_s
-        if least_s > OFF_MAX_S:
+        if least_s > SKEW_MAX_S:
             return least_s
-        return most_s if most_s < -OFF_MAX_S else 0.0
+        return most_s if most_s < -SKEW_MAX_S else 0.0
 
     def fault(self, at_s: float, unix_s: float) -> str:
         """Return the fault message, or an empty string if the clock is right."""

@@ -12,9 +12,11 @@ from typing import Final
 __all__ = ["PortSchedule"]
 
 READS_MAX: Final = 32  # of one measurement; the most overdue containers come first
-STARTING_S: Final = 1_800.0  # until this age a container is read at least every `EARLY_MAX_S`
-EARLY_MAX_S: Final = 30.0
-LATE_S: Final = 900.0
+YOUNG_AGE_S: Final = (
+    1_800.0  # until this age a container is read at least every `YOUNG_INTERVAL_MAX_S`
+)
+YOUNG_INTERVAL_MAX_S: Final = 30.0
+OLD_INTERVAL_S: Final = 900.0
 
 
 class PortSchedule:
@@ -32,6 +34,8 @@ class PortSchedule:
         for name in due:
             seen_s = self._times[name][0]
             age_s = now_s - seen_s
-            interval_s = min(age_s / 4, EARLY_MAX_S) if age_s < STARTING_S else LATE_S
+            interval_s = (
+                min(age_s / 4, YOUNG_INTERVAL_MAX_S) if age_s < YOUNG_AGE_S else OLD_INTERVAL_S
+            )
             self._times[name] = (seen_s, now_s + interval_s)
         return due

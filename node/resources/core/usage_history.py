@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from dray.model import SlotKey
 from dray.views import SlotUsage, UsageHistory, UsageQuery, UsageSeries
 
-__all__ = ["SLOTS_MAX", "STEPS_MAX", "STEP_S", "RecentUsage", "Used"]
+__all__ = ["SLOTS_MAX", "STEPS_MAX", "STEP_S", "RecentUsage", "UsageSample"]
 
 STEP_S: Final = 60.0
 STEPS_MAX: Final = 60
@@ -20,7 +20,7 @@ SLOTS_MAX: Final = 1_016  # twice the tasks of a node: the last of an hour's dep
 _MANTISSA_BITS: Final = 11  # mantissa bits; the rest of the 16 are the exponent
 
 
-class Used(NamedTuple):
+class UsageSample(NamedTuple):
     """One usage sample, in the units of `UsageSeries`."""
 
     cpu_millis: int = 0
@@ -29,12 +29,12 @@ class Used(NamedTuple):
     sent_bytes: int = 0
     connections_millis: int = 0
 
-    def with_(self, other: Used) -> Used:
+    def with_(self, other: UsageSample) -> UsageSample:
         """Return the sum of both."""
-        return Used(*(left + right for left, right in zip(self, other, strict=True)))
+        return UsageSample(*(left + right for left, right in zip(self, other, strict=True)))
 
 
-_FIELD_COUNT: Final = len(Used._fields)
+_FIELD_COUNT: Final = len(UsageSample._fields)
 
 
 class RecentUsage:
@@ -49,7 +49,9 @@ class RecentUsage:
         self._samples = 0  # since then
         self._sums: dict[SlotKey | None, array[int]] = {}
 
-    def note(self, now_s: float, machine: Used, slots: Mapping[SlotKey, Used]) -> None:
+    def note(
+        self, now_s: float, machine: UsageSample, slots: Mapping[SlotKey, UsageSample]
+    ) -> None:
         """Take a sample, several a minute.
 
         Args:
@@ -70,7 +72,7 @@ class RecentUsage:
             host_sums[3] += used[3]
             host_sums[4] += used[4]
 
-    def _add(self, key: SlotKey | None, used: Used) -> array[int]:
+    def _add(self, key: SlotKey | None, used: UsageSample) -> array[int]:
         """Add to the sums of this minute, and return them; 500 slots take less than 1 ms."""
         sums = self._sums.get(key)
         if sums is None:
@@ -104,10 +106,11 @@ class RecentUsage:
                 del self._slots[key]
         self._samples, self._sums = 0, {}
 
-    def _averages(self) -> dict[SlotKey | None, Used]:
+    def _averages(self) -> dict[SlotKey | None, UsageSample]:
         samples = max(1, self._samples)
         return {
-            key: Used(*[number // samples for number in sums]) for key, sums in self._sums.items()
+            key: UsageSample(*[number // samples for number in sums])
+            for key, sums in self._sums.items()
         }
 
     def history(self, query: UsageQuery) -> UsageHistory:
@@ -126,7 +129,7 @@ class RecentUsage:
         )
         return UsageHistory(STEP_S, self._series(self._host_ring, now.get(None)), slots)
 
-    def _series(self, ring: array[int] | None, now: Used | None) -> UsageSeries:
+    def _series(self, ring: array[int] | None, now: UsageSample | None) -> UsageSeries:
         """Return what a ring has, the oldest first, and the minute that has not ended."""
         count = min(self._steps, STEPS_MAX - 1)
         ring = ring or _new_ring()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__ = ["OUTPUT_BYTES_MAX", "OUTPUT_LENGTH_MAX", "check_failure", "last_output"]
+__all__ = ["OUTPUT_BYTES_MAX", "OUTPUT_LENGTH_MAX", "describe_check_failure", "last_output"]
 
 OUTPUT_LENGTH_MAX: Final = 300  # characters; a reason has 500 at most
 OUTPUT_BYTES_MAX: Final = 4_096  # of the output's end, enough for so many characters
@@ -24,7 +24,7 @@ def last_output(said: str | bytes) -> str:
     return line if len(line) <= OUTPUT_LENGTH_MAX else "…" + line[1 - OUTPUT_LENGTH_MAX :]
 
 
-def check_failure(exit_code: int, output: str) -> str:
+def describe_check_failure(exit_code: int, output: str) -> str:
     """Return how a health check failed.
 
     Args:

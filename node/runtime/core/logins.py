@@ -8,10 +8,10 @@ import json
 
 from dray.node.runtime.interface import Refusal, Refused, RegistryCredentials
 
-__all__ = ["credentials_in"]
+__all__ = ["parse_credentials"]
 
 
-def credentials_in(content: bytes, registry: str) -> RegistryCredentials | Refused:
+def parse_credentials(content: bytes, registry: str) -> RegistryCredentials | Refused:
     """Return the credentials in an entry of Docker's `auths`: a password, or tokens."""
     try:
         entry = json.loads(content)

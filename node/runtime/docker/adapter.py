@@ -35,7 +35,12 @@ from dray.errors import (
 from dray.model import Health, ImageOptions, StringMap
 from dray.names import ClusterId
 from dray.node.runtime.core.volumes import clash, is_outdated
-from dray.node.runtime.docker.client import CALLS_MAX, EngineClient, EngineRefusal, in_path
+from dray.node.runtime.docker.client import (
+    CALLS_MAX,
+    EngineClient,
+    EngineRefusal,
+    quote_path_segment,
+)
 from dray.node.runtime.docker.core.added_labels import (
     companion_name,
     labelled_name,
@@ -66,7 +71,7 @@ from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.images import import_image, inspect_image, open_image, resolve_image
 from dray.node.runtime.docker.load import load_image
 from dray.node.runtime.docker.logins import OwnLogin, with_own_login
-from dray.node.runtime.docker.pull import SILENCE_MAX_S, Puller, find_image
+from dray.node.runtime.docker.pull import STALL_TIMEOUT_S, Puller, find_image
 from dray.node.runtime.docker.storage import open_volume, read_storage, volume_directory
 from dray.node.runtime.docker.streams import open_archive, open_exec, open_logs, send_archive
 from dray.node.runtime.interface import (
@@ -91,10 +96,10 @@ from dray.node.runtime.interface import (
     VolumeRequest,
 )
 from dray.node.runtime.listener import Listener
-from dray.node.runtime.process_end import on_process_end
+from dray.node.runtime.process_exit import on_process_exit
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
-__all__ = ["DockerRuntime", "slow_calls"]
+__all__ = ["DockerRuntime", "slow_call_limit"]
 
 ANSWER_TIMEOUT_S: Final = 60.0  # a start on a busy disk takes seconds, not minutes
 INSPECT_EVERY_S: Final = 300.0  # while waiting for an end without events
@@ -113,7 +118,7 @@ assert SLOW_CALLS_MAX + STUCK_MAX < CALLS_MAX
 T = TypeVar("T")
 
 
-def slow_calls(cores: int) -> int:
+def slow_call_limit(cores: int) -> int:
     """Return the limit of simultaneous creates and starts for a number of cores."""
     return min(max(cores + SLOW_CALLS_SPARE, SLOW_CALLS_MIN), SLOW_CALLS_MAX)
 
@@ -129,7 +134,7 @@ class DockerRuntime:
         socket_path: Path,
         *,
         answer_timeout_s: float = ANSWER_TIMEOUT_S,
-        pull_silence_max_s: float = SILENCE_MAX_S,
+        pull_silence_max_s: float = STALL_TIMEOUT_S,
         own_login: OwnLogin | None = None,
     ) -> None:
         """Set the engine's socket; nothing is sent yet.
@@ -141,7 +146,7 @@ class DockerRuntime:
             own_login: Tried when a registry refuses a project's credentials; None: nothing is.
         """
         self._client = EngineClient(socket_path, answer_timeout_s=answer_timeout_s)
-        self._slow = asyncio.Semaphore(slow_calls(os.cpu_count() or 1))
+        self._slow = asyncio.Semaphore(slow_call_limit(os.cpu_count() or 1))
         self._stuck = 0
         self._slot_timeout_s = answer_timeout_s
         self._cache = InspectCache()
@@ -361,7 +366,7 @@ class DockerRuntime:
         async with self._hub.listen(container_id) as listener, contextlib.AsyncExitStack() as held:
 
             async def noticing(pid: int) -> None:
-                await held.enter_async_context(on_process_end(pid, container_id, process_ended))
+                await held.enter_async_context(on_process_exit(pid, container_id, process_ended))
 
             return await self._wait_for_exit(container_id, listener, noticing)
 
@@ -418,7 +423,7 @@ class DockerRuntime:
         return container
 
     async def _inspect_raw(self, container_id: str) -> Answer | None:
-        return await self._found(f"/containers/{in_path(container_id)}/json")
+        return await self._found(f"/containers/{quote_path_segment(container_id)}/json")
 
     async def _found(self, path: str) -> Answer | None:
         """Return an object of the engine; None: it does not exist."""
@@ -570,7 +575,7 @@ class DockerRuntime:
 
     async def remove_image(self, name: str) -> Refused | None:
         """Remove a name of an image, or an image by its id; refused while a container uses it."""
-        return await self._delete(f"/images/{in_path(name)}")
+        return await self._delete(f"/images/{quote_path_segment(name)}")
 
     async def remove_build_cache(self) -> int:
         """Prune the build cache, and return the number of bytes freed."""
@@ -618,7 +623,7 @@ class DockerRuntime:
     async def label_volume(self, name: str, labels: StringMap) -> None:
         """Add labels to an existing volume, in place of those that were added before."""
         request = VolumeRequest(companion_name(name), labels=labels)
-        result = await self._delete(f"/volumes/{in_path(request.name)}")
+        result = await self._delete(f"/volumes/{quote_path_segment(request.name)}")
         if isinstance(made := result or await self._make_volume(request), Refused):
             raise Unavailable(f"cannot label volume {name}: {made.message}")
 
@@ -636,17 +641,17 @@ class DockerRuntime:
         response = await self._client.call("GET", "/volumes", query={"filters": filters})
         entries = {entry["Name"]: entry for entry in response.get("Volumes") or ()}
         for name in set(map(labelled_name, entries)) - {"", *entries}:
-            if (entry := await self._found(f"/volumes/{in_path(name)}")) is not None:
+            if (entry := await self._found(f"/volumes/{quote_path_segment(name)}")) is not None:
                 entries[name] = entry
             else:  # removed with `docker volume rm`
-                await self._delete(f"/volumes/{in_path(companion_name(name))}")
+                await self._delete(f"/volumes/{quote_path_segment(companion_name(name))}")
         listed = map(volume_from_list, with_added_labels(entries.values()))
         return tuple(sorted(listed, key=lambda volume: volume.name))
 
     async def remove_volume(self, name: str) -> Refused | None:
         """Remove a volume with its data; refused while a container mounts it."""
-        refused = await self._delete(f"/volumes/{in_path(name)}")
-        return refused or await self._delete(f"/volumes/{in_path(companion_name(name))}")
+        refused = await self._delete(f"/volumes/{quote_path_segment(name)}")
+        return refused or await self._delete(f"/volumes/{quote_path_segment(companion_name(name))}")
 
     async def _delete(self, path: str) -> Refused | None:
         try:
@@ -658,7 +663,7 @@ class DockerRuntime:
         return None
 
     async def _volume(self, name: str) -> Volume | None:
-        details = await self._found(f"/volumes/{in_path(name)}")
+        details = await self._found(f"/volumes/{quote_path_segment(name)}")
         return None if details is None else volume_from_list(details)
 
     async def close(self) -> None:

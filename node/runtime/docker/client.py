@@ -28,7 +28,7 @@ from dray.node.runtime.docker.core.create_request import API_OLDEST, ApiVersion,
 from dray.node.runtime.docker.core.errors import one_line
 from dray.node.runtime.docker.http import EngineSocket, EngineStream
 
-__all__ = ["API_NEWEST", "CALLS_MAX", "EngineClient", "EngineRefusal", "in_path"]
+__all__ = ["API_NEWEST", "CALLS_MAX", "EngineClient", "EngineRefusal", "quote_path_segment"]
 
 CALLS_MAX: Final = 16  # at a time; twice what keeps a small machine's engine busy with starts
 API_NEWEST: Final[ApiVersion] = (1, 48)  # the newest one whose answers this code was written for
@@ -81,7 +81,7 @@ class EngineClient:
 
         Args:
             method: GET, POST or DELETE.
-            path: Below the API's version: "/info"; names in it are quoted by `in_path`.
+            path: Below the API's version: "/info"; names in it are quoted by `quote_path_segment`.
             query: Parameters.
             body: Sent as JSON.
             blames_request: A status >= 500 is a refusal too: the engine answers so when it cannot
@@ -223,7 +223,7 @@ def _make_status_error(status: int, message: str, blames_request: bool) -> DrayE
     return EngineRefusal(status, message)
 
 
-def in_path(name: str) -> str:
+def quote_path_segment(name: str) -> str:
     """Return the name of a container, volume or image as a part of a path."""
     return quote(name, safe="/:")
 

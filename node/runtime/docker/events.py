@@ -21,8 +21,8 @@ from dray.node.runtime.listener import RECONNECTED, Listener
 
 __all__ = ["EventHub", "next_within"]
 
-PAUSE_MIN_S: Final = 0.05
-PAUSE_MAX_S: Final = 2.0
+BACKOFF_MIN_S: Final = 0.05
+BACKOFF_MAX_S: Final = 2.0
 OOM_EVENT_WAIT_S: Final = 0.3  # the event may come after the container's end
 OOMS_KEPT_MAX: Final = 1_000
 STREAM_LOST: Final = (Unavailable, DeadlineExceeded, PeerMisbehaved)
@@ -118,17 +118,17 @@ class EventHub:
     async def _run(self, stream: EngineStream) -> None:
         with contextlib.suppress(*STREAM_LOST):
             await self._read(stream)
-        pause_s = PAUSE_MIN_S
+        pause_s = BACKOFF_MIN_S
         while True:
             try:
                 async with self._connect() as stream:
-                    pause_s = PAUSE_MIN_S
+                    pause_s = BACKOFF_MIN_S
                     self._dispatch(RECONNECTED)
                     await self._read(stream)
             except STREAM_LOST:
                 pass
             await self._sleep(pause_s)
-            pause_s = min(2 * pause_s, PAUSE_MAX_S)
+            pause_s = min(2 * pause_s, BACKOFF_MAX_S)
 
     async def _read(self, stream: EngineStream) -> None:
         self._cache.deaf()

@@ -10,11 +10,11 @@ from typing import Final
 
 from dray.errors import DeadlineExceeded, InvalidRequest, NotFound, PeerMisbehaved, Unavailable
 from dray.images import is_digest, repository_of
-from dray.node.runtime.docker.client import EngineClient, in_path
-from dray.node.runtime.docker.core.errors import one_line, refused_pull
+from dray.node.runtime.docker.client import EngineClient, quote_path_segment
+from dray.node.runtime.docker.core.errors import classify_pull_error, one_line
 from dray.node.runtime.docker.http import EngineStream
-from dray.node.runtime.docker.load import UNPACK_S, load_outcome
-from dray.node.runtime.docker.pull import auth_header, find_image, fits, name_and_tag
+from dray.node.runtime.docker.load import UNPACK_TIMEOUT_S, load_outcome
+from dray.node.runtime.docker.pull import auth_header, find_image, matches_platform, name_and_tag
 from dray.node.runtime.interface import Refusal, Refused, RegistryCredentials
 from dray.views import ImageInfo, ImageLookup
 
@@ -29,7 +29,7 @@ _LOADED_ID: Final = "Loaded image ID: "
 async def inspect_image(client: EngineClient, lookup: ImageLookup) -> ImageInfo:
     """Return the id and the digests of a local image; see `Runtime.inspect_image`."""
     image = await find_image(client, lookup.image_id or lookup.reference)
-    if image is None or not fits(image, lookup.platform):
+    if image is None or not matches_platform(image, lookup.platform):
         return ImageInfo()
     repository = repository_of(lookup.reference)
     names = (name for name in image.get("RepoDigests") or () if repository_of(name) == repository)
@@ -43,14 +43,17 @@ async def resolve_image(
     """Return the digest that a registry has for a reference; see `Runtime.resolve_image`."""
     name, tag = name_and_tag(reference)
     target = f"{name}@{tag}" if "@" in reference else f"{name}:{tag}"
-    path, headers = f"/distribution/{in_path(target)}/json", auth_header(credentials, reference)
+    path, headers = (
+        f"/distribution/{quote_path_segment(target)}/json",
+        auth_header(credentials, reference),
+    )
     try:
         async with (
             asyncio.timeout(RESOLVE_TIMEOUT_S),
             client.stream("GET", path, headers=headers, answer_timeout_s=PACK_TIMEOUT_S) as stream,
         ):
             if stream.status >= 400:
-                return refused_pull(stream.status, await stream.refusal())
+                return classify_pull_error(stream.status, await stream.refusal())
             body = await stream.exactly(_DESCRIPTOR_BYTES_MAX)
     except (DeadlineExceeded, TimeoutError):
         text = f"the registry sent nothing for {RESOLVE_TIMEOUT_S:g} s"
@@ -65,7 +68,7 @@ async def resolve_image(
 @contextlib.asynccontextmanager
 async def open_image(client: EngineClient, image_id: str) -> AsyncIterator[AsyncIterator[bytes]]:
     """Yield an image as an archive; asked for by its id, it has no tags."""
-    path = f"/images/{in_path(image_id)}/get"
+    path = f"/images/{quote_path_segment(image_id)}/get"
     async with client.stream("GET", path, answer_timeout_s=PACK_TIMEOUT_S) as stream:
         if stream.status >= 400:
             text = one_line(await stream.refusal())
@@ -86,11 +89,13 @@ async def import_image(client: EngineClient, reference: str, chunks: AsyncIterat
         query={"quiet": "1"},
         headers={"Content-Type": "application/x-tar"},
         upload=chunks,
-        answer_timeout_s=UNPACK_S,
+        answer_timeout_s=UNPACK_TIMEOUT_S,
     ) as stream:
         problem, lines = await load_outcome(stream)
     ids = [line.removeprefix(_LOADED_ID) for line in lines if line.startswith(_LOADED_ID)]
     if problem or len(ids) != 1:
         raise InvalidRequest(problem or f"the archive has {len(ids)} images without a tag, not 1")
     name, tag = name_and_tag(reference)
-    await client.call("POST", f"/images/{in_path(ids[0])}/tag", query={"repo": name, "tag": tag})
+    await client.call(
+        "POST", f"/images/{quote_path_segment(ids[0])}/tag", query={"repo": name, "tag": tag}
+    )

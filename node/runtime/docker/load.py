@@ -19,10 +19,10 @@ from dray.node.runtime.docker.core.errors import one_line
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.pull import find_image
 
-__all__ = ["UNPACK_S", "load_image", "load_outcome"]
+__all__ = ["UNPACK_TIMEOUT_S", "load_image", "load_outcome"]
 
 LOADED_MAX: Final = 1_000  # images that are remembered
-UNPACK_S: Final = 600.0  # limit for unpacking the last layers, once the archive was sent
+UNPACK_TIMEOUT_S: Final = 600.0  # limit for unpacking the last layers, once the archive was sent
 
 
 async def load_image(
@@ -55,7 +55,7 @@ async def load_image(
         query={"quiet": "1"},
         headers={"Content-Type": "application/x-tar"},
         upload=_prepend(first, chunks),
-        answer_timeout_s=UNPACK_S,
+        answer_timeout_s=UNPACK_TIMEOUT_S,
     ) as stream:
         problem, names = await load_outcome(stream)
     loaded_id = await _find_image_id(client, reference)

@@ -11,7 +11,7 @@ from typing import Final, TypeAlias, TypeVar
 
 from dray.errors import DrayError
 from dray.images import registry_of
-from dray.node.runtime.core.logins import credentials_in
+from dray.node.runtime.core.logins import parse_credentials
 from dray.node.runtime.interface import Refusal, Refused, RegistryCredentials
 
 __all__ = ["OwnLogin", "read_own_login", "with_own_login"]
@@ -56,7 +56,7 @@ async def with_own_login(
         entry = await asyncio.to_thread(own_login, registry)
     except DrayError as error:
         return replace(result, message=f"{result.message}; the node's login: {error.message}")
-    node_login = credentials_in(entry, registry) if entry else None
+    node_login = parse_credentials(entry, registry) if entry else None
     if not isinstance(node_login, RegistryCredentials) or node_login == credentials:
         return result
     retried = await request(node_login)

@@ -16,9 +16,9 @@ from typing import Final, TypeAlias
 from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
 from dray.images import DOCKER_HUB, registry_of
 from dray.model import ImageOptions, PullPolicy
-from dray.node.runtime.docker.client import EngineClient, EngineRefusal, in_path
+from dray.node.runtime.docker.client import EngineClient, EngineRefusal, quote_path_segment
 from dray.node.runtime.docker.core.answers import Answer, error_in, unix_ns_from_text
-from dray.node.runtime.docker.core.errors import refused_pull
+from dray.node.runtime.docker.core.errors import classify_pull_error
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.logins import OwnLogin, with_own_login
 from dray.node.runtime.interface import (
@@ -31,17 +31,17 @@ from dray.node.runtime.interface import (
 
 __all__ = [
     "PULLS_MAX",
-    "SILENCE_MAX_S",
+    "STALL_TIMEOUT_S",
     "LayerProgress",
     "Puller",
     "auth_header",
     "find_image",
-    "fits",
+    "matches_platform",
     "name_and_tag",
 ]
 
 PULLS_MAX: Final = 4  # at a time; the engine itself fetches three layers at a time
-SILENCE_MAX_S: Final = 120.0  # after which a registry is considered hanging
+STALL_TIMEOUT_S: Final = 120.0  # after which a registry is considered hanging
 
 _NANOSECONDS: Final = 1_000_000_000
 _HUB_ADDRESS: Final = "https://index.docker.io/v1/"  # the engine's name for Docker Hub
@@ -53,7 +53,7 @@ Progress: TypeAlias = Callable[[PullProgress], None]
 async def find_image(client: EngineClient, reference: str) -> Answer | None:
     """Return the engine's description of an image; None: it is not on the node."""
     try:
-        image: Answer = await client.call("GET", f"/images/{in_path(reference)}/json")
+        image: Answer = await client.call("GET", f"/images/{quote_path_segment(reference)}/json")
     except EngineRefusal as error:
         if error.status != 404:
             raise
@@ -185,7 +185,7 @@ class Puller:
     async def _run_flight(self, key: _Key, flight: _Flight) -> Pulled | Refused:
         image, credentials = key
         local = await find_image(self._client, image.reference)
-        is_usable = local is not None and fits(local, image.platform)
+        is_usable = local is not None and matches_platform(local, image.platform)
         if image.pull_policy is PullPolicy.NEVER and not is_usable:
             return _refuse_missing(image, local)
         if local is not None and is_usable and not await self._is_due(image, local):
@@ -228,7 +228,7 @@ class Puller:
         tagged = reference.partition("@")[0]
         name, tag = name_and_tag(tagged)
         if tagged != reference and await find_image(self._client, f"{name}:{tag}") is None:
-            path = f"/images/{in_path(reference)}/tag"
+            path = f"/images/{quote_path_segment(reference)}/tag"
             await self._client.call("POST", path, query={"repo": name, "tag": tag})
 
     async def _refresh_tag_time(self, image: ImageOptions) -> None:
@@ -236,7 +236,7 @@ class Puller:
         if image.pull_policy is not PullPolicy.REFRESH or "@" in image.reference:
             return
         name, tag = name_and_tag(image.reference)
-        path = f"/images/{in_path(image.reference)}/tag"
+        path = f"/images/{quote_path_segment(image.reference)}/tag"
         await self._client.call("POST", path, query={"repo": name, "tag": tag})
 
     async def _fetch(
@@ -255,7 +255,7 @@ class Puller:
                 answer_timeout_s=self._silence_max_s,
             ) as stream:
                 if stream.status >= 400:
-                    return refused_pull(stream.status, await stream.refusal())
+                    return classify_pull_error(stream.status, await stream.refusal())
                 return await self._follow(stream, report)
         except (DeadlineExceeded, TimeoutError):
             await self._client.version()  # raises if it is the engine that does not answer
@@ -276,7 +276,7 @@ class Puller:
             except ValueError as err:
                 raise PeerMisbehaved("the Docker Engine sent progress that is not JSON") from err
             if problem := error_in(message):
-                return refused_pull(0, problem)
+                return classify_pull_error(0, problem)
             if (progress := layers.take(message)) is not None:
                 report(progress)
 
@@ -290,7 +290,7 @@ def name_and_tag(reference: str) -> tuple[str, str]:
     return (name, tag) if colon and "/" not in tag else (reference, "latest")
 
 
-def fits(local: Answer, platform: str) -> bool:
+def matches_platform(local: Answer, platform: str) -> bool:
     """Return whether a local image has the requested platform; empty: any."""
     if not platform:
         return True

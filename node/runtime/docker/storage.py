@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, NotFound, Unavailable
 from dray.model import is_in_engine
-from dray.node.runtime.docker.client import EngineClient, EngineRefusal, in_path
+from dray.node.runtime.docker.client import EngineClient, EngineRefusal, quote_path_segment
 from dray.node.runtime.docker.core.answers import Answer, volume_from_list
 from dray.node.runtime.docker.core.create_request import Fields
 from dray.node.runtime.docker.core.errors import one_line
@@ -20,7 +20,7 @@ from dray.views import StorageAnswer
 
 __all__ = ["open_volume", "read_storage", "volume_directory"]
 
-TYPED_FROM: Final = (1, 42)  # the version of the API that reads the sizes of volumes alone
+TYPED_DF_API_MIN: Final = (1, 42)  # the version of the API that reads the sizes of volumes alone
 IMAGE: Final = "dray/volume-access"  # an image without files, made where it is missing
 LABEL: Final = "dray.volume-access"
 _EMPTY_TAR: Final = bytes(1024)
@@ -53,7 +53,7 @@ async def _remove_stale_helpers(client: EngineClient, containers: Iterable[Answe
 
 async def _read_disk_usage(client: EngineClient) -> dict[str, Any]:
     """Return the disk usage figures that the engine computes before the timeout."""
-    kinds = ("image", "volume", "build-cache") if await client.api() >= TYPED_FROM else ("",)
+    kinds = ("image", "volume", "build-cache") if await client.api() >= TYPED_DF_API_MIN else ("",)
     sizes: dict[str, Any] = {}
     for kind in kinds:
         with contextlib.suppress(DeadlineExceeded):
@@ -73,7 +73,7 @@ async def volume_directory(client: EngineClient, name: str) -> str:
 
 async def _inspect_volume(client: EngineClient, name: str) -> Answer:
     try:
-        answer: Answer = await client.call("GET", f"/volumes/{in_path(name)}")
+        answer: Answer = await client.call("GET", f"/volumes/{quote_path_segment(name)}")
     except EngineRefusal as error:
         raise NotFound(f"there is no volume {name} on this node") from error
     return answer

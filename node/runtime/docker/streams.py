@@ -30,13 +30,13 @@ from dray.node.runtime.interface import ExecRequest, LogChunk, LogQuery, LogStre
 
 __all__ = [
     "DockerExec",
+    "filter_by_time",
     "framed_lines",
     "open_archive",
     "open_exec",
     "open_logs",
     "send_archive",
     "terminal_lines",
-    "wanted_lines",
 ]
 
 _STREAMS: Final = {1: LogStream.STDOUT, 2: LogStream.STDERR}
@@ -72,9 +72,9 @@ async def open_logs(
         elif stream.status >= 400:
             raise await _log_error(stream)
         elif inspected["Config"]["Tty"]:
-            yield wanted_lines(terminal_lines(stream), query)
+            yield filter_by_time(terminal_lines(stream), query)
         else:
-            yield wanted_lines(framed_lines(stream), query)
+            yield filter_by_time(framed_lines(stream), query)
 
 
 async def _empty_log() -> AsyncIterator[LogChunk]:
@@ -106,7 +106,9 @@ def _seconds_text(unix_ns: int) -> str:
     return f"{unix_ns // 1_000_000_000}.{unix_ns % 1_000_000_000:09d}"
 
 
-async def wanted_lines(lines: AsyncIterator[LogChunk], query: LogQuery) -> AsyncIterator[LogChunk]:
+async def filter_by_time(
+    lines: AsyncIterator[LogChunk], query: LogQuery
+) -> AsyncIterator[LogChunk]:
     """Yield the lines after `since`: the engine also sends those with exactly that time."""
     since_ns, until_ns = query.since_unix_ns, query.until_unix_ns
     async for line in lines:

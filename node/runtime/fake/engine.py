@@ -25,7 +25,7 @@ from typing import Final, TypeAlias
 
 from dray.errors import DeadlineExceeded, InvalidRequest, Unavailable
 from dray.model import Health, Healthcheck, HealthcheckKind, MountKind, StringMap
-from dray.node.runtime.core.last_output import check_failure
+from dray.node.runtime.core.last_output import describe_check_failure
 from dray.node.runtime.core.signals import SIGNALLED_EXIT_CODE
 from dray.node.runtime.docker.core.create_request import create_body, volumes_needed
 from dray.node.runtime.interface import (
@@ -519,7 +519,7 @@ class FakeEngine:
 
         def found() -> None:
             if exit_code:
-                why = check_failure(exit_code, output)
+                why = describe_check_failure(exit_code, output)
                 self.set_health(container.container_id, Health.UNHEALTHY, why)
             else:
                 self.set_health(container.container_id, Health.HEALTHY)

@@ -17,7 +17,7 @@ from dray.docker_sockets import Access
 from dray.errors import PermissionDenied
 from dray.views import Role, User
 
-__all__ = ["CALLS", "ROLES", "Caller", "Right", "check"]
+__all__ = ["RIGHTS_BY_ROLE", "RIGHT_BY_RPC", "Caller", "Right", "authorize"]
 
 
 class Right(enum.Enum):
@@ -37,7 +37,7 @@ class Right(enum.Enum):
     """Granted to holders of a join token."""
 
 
-CALLS: Final[Mapping[str, Right]] = {
+RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
     **dict.fromkeys(
         (
             "GetStatus",
@@ -127,7 +127,7 @@ CALLS: Final[Mapping[str, Right]] = {
 }
 """The right that each `ClusterService` RPC requires."""
 
-ROLES: Final[Mapping[Role, frozenset[Right]]] = {
+RIGHTS_BY_ROLE: Final[Mapping[Role, frozenset[Right]]] = {
     Role.ADMIN: frozenset(Right) - {Right.JOIN},
     Role.OPERATOR: frozenset({Right.LOOK, Right.OPERATE, Right.OWN}),
     Role.DEPLOYER: frozenset({Right.LOOK, Right.DEPLOY, Right.OWN}),
@@ -172,7 +172,7 @@ class Caller:
     task: Access | None = None
 
 
-def check(caller: Caller, method: str, project: str, node: str = "") -> None:
+def authorize(caller: Caller, method: str, project: str, node: str = "") -> None:
     """Raise PermissionDenied unless the caller may make this call.
 
     Args:
@@ -184,7 +184,7 @@ def check(caller: Caller, method: str, project: str, node: str = "") -> None:
     Raises:
         PermissionDenied: The message says who may.
     """
-    identity, needed = caller.identity, CALLS.get(method, Right.ADMINISTER)
+    identity, needed = caller.identity, RIGHT_BY_RPC.get(method, Right.ADMINISTER)
     if identity is None or identity.kind is IdentityKind.SCHEDULER:
         return  # the forwarding scheduler has already authorized the call
     if identity.kind is IdentityKind.TOKEN or needed is Right.JOIN:
@@ -213,9 +213,9 @@ def check(caller: Caller, method: str, project: str, node: str = "") -> None:
             )
         if caller.task.is_read_only:
             raise PermissionDenied("the task has mounted Docker's socket with `:ro`")
-    if needed not in ROLES[user.role]:
+    if needed not in RIGHTS_BY_ROLE[user.role]:
         allowed_roles = ", ".join(
-            role.name.lower() for role, rights in ROLES.items() if needed in rights
+            role.name.lower() for role, rights in RIGHTS_BY_ROLE.items() if needed in rights
         )
         raise PermissionDenied(
             f"{user.name} is {_with_article(user.role)} and may not do this",

@@ -18,13 +18,13 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SecretsKey
 
 __all__ = [
-    "begun",
+    "activate_newest_key",
+    "describe_secrets_keys",
     "first_record",
-    "keys_of",
-    "lacking",
-    "left",
     "next_record",
-    "shown",
+    "resolve_keys",
+    "schedulers_missing_key",
+    "values_with_old_key",
 ]
 
 _KEY_DESCRIPTION = "the new key of the secrets"
@@ -46,7 +46,7 @@ def next_record(
     return SealingRecord((new, *record.keys), record.sealing)
 
 
-def keys_of(record: SealingRecord, keys: bytes) -> bytes:
+def resolve_keys(record: SealingRecord, keys: bytes) -> bytes:
     """Return the keys that a scheduler should hold, the active one first.
 
     Args:
@@ -72,7 +72,7 @@ def keys_of(record: SealingRecord, keys: bytes) -> bytes:
     return b"".join(known[number] for number in dict.fromkeys(numbers) if number in known)
 
 
-def lacking(snapshot: Snapshot) -> tuple[str, ...]:
+def schedulers_missing_key(snapshot: Snapshot) -> tuple[str, ...]:
     """Return the addresses of the running schedulers that lack the newest key in their file."""
     holders = snapshot.sealing.holders if snapshot.sealing else ()
     addresses = (
@@ -83,15 +83,19 @@ def lacking(snapshot: Snapshot) -> tuple[str, ...]:
     return tuple(sorted(addresses)) if snapshot.sealing else ()
 
 
-def begun(snapshot: Snapshot) -> SealingRecord | None:
+def activate_newest_key(snapshot: Snapshot) -> SealingRecord | None:
     """Return the record with the newest key active; None if it is, or a scheduler lacks it."""
     record = snapshot.sealing
-    if record is None or record.keys[0].number == record.sealing or lacking(snapshot):
+    if (
+        record is None
+        or record.keys[0].number == record.sealing
+        or schedulers_missing_key(snapshot)
+    ):
         return None
     return dataclasses.replace(record, sealing=record.keys[0].number)
 
 
-def left(snapshot: Snapshot, record: SealingRecord) -> tuple[str, ...]:
+def values_with_old_key(snapshot: Snapshot, record: SealingRecord) -> tuple[str, ...]:
     """Return the store keys whose values are still encrypted with an older secrets key."""
     older = {key.number for key in record.keys} - {record.sealing}
     names = [name for name, number in snapshot.sealed_by.items() if number in older]
@@ -102,7 +106,7 @@ def left(snapshot: Snapshot, record: SealingRecord) -> tuple[str, ...]:
     return tuple(sorted(names))
 
 
-def shown(record: SealingRecord) -> tuple[SecretsKey, ...]:
+def describe_secrets_keys(record: SealingRecord) -> tuple[SecretsKey, ...]:
     """Return the keys as the API reports them, newest first."""
     return tuple(
         SecretsKey(key.number, key.created_unix_s, key.number == record.sealing)

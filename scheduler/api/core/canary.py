@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dray.model import RequestCounts, ServiceKey, ServiceRevision
 from dray.scheduler.planning.reconcile import Observed
-from dray.scheduler.planning.rollout.canary import counted, counted_since, stages
+from dray.scheduler.planning.rollout.canary import requests_since, split_request_counts, stages
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import CanaryStatus, RolloutState
@@ -30,12 +30,12 @@ def canary_status(
     if not 0 < verdict.step <= len(steps):
         return None
     pause_s = steps[verdict.step - 1].pause_s
-    old, new = counted(
+    old, new = split_request_counts(
         observed.requests.get(rollout.service, {}) if observed else {},
         lambda revision: _is_target_revision(snapshot, rollout, revision),
     )
-    old = counted_since(verdict.old_base, old) or RequestCounts()
-    new = counted_since(verdict.new_base, new) or RequestCounts()
+    old = requests_since(verdict.old_base, old) or RequestCounts()
+    new = requests_since(verdict.new_base, new) or RequestCounts()
     return CanaryStatus(
         verdict.step,
         len(steps),

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from dray.model import Availability
 from dray.names import NodeId
-from dray.scheduler.api.core.interfaces import LeaderMemory
+from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SlotState, Task
 
@@ -15,7 +15,7 @@ __all__ = ["drain_blockers"]
 
 
 def drain_blockers(
-    snapshot: Snapshot, memory: LeaderMemory | None, tasks: Iterable[Task]
+    snapshot: Snapshot, memory: LeaderState | None, tasks: Iterable[Task]
 ) -> list[str]:
     """Return one sentence for each drained node that tasks of a service cannot leave.
 

@@ -3,7 +3,7 @@
 The ring has slots in the store with `EVENTS_PER_SLOT` events each, so that a round with a few
 events writes one key, and the total stays below the cluster's `events_max`. Only the leader writes
 it, in fenced transactions. It learns what users changed by comparing two snapshots
-(`desired_events`).
+(`desired_state_events`).
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ __all__ = [
     "EVENTS_PER_SLOT",
     "EVENT_DRAFTS_MAX",
     "EventDraft",
-    "appended",
-    "desired_events",
+    "desired_state_events",
+    "event_puts",
     "newest_first",
 ]
 
@@ -47,7 +47,7 @@ class EventDraft:
     by: str = ""
 
 
-def appended(
+def event_puts(
     events: Mapping[int, tuple[Event, ...]],
     drafts: Sequence[EventDraft],
     *,
@@ -84,7 +84,7 @@ def newest_first(events: Mapping[int, tuple[Event, ...]]) -> list[Event]:
     return sorted(all_events, key=lambda event: event.sequence, reverse=True)
 
 
-def desired_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
+def desired_state_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
     """Yield events of the projects, services and nodes that changed between two snapshots."""
     yield from _project_events(before, after)
     yield from _service_events(before, after)

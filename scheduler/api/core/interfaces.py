@@ -44,7 +44,7 @@ from dray.views import (
 
 __all__ = [
     "LeaderInfo",
-    "LeaderMemory",
+    "LeaderState",
     "Leadership",
     "Relay",
     "RelayBroker",
@@ -75,7 +75,7 @@ class LeaderInfo:
 
 
 @dataclass(frozen=True, slots=True)
-class LeaderMemory:
+class LeaderState:
     """An immutable view of the leader's in-memory state.
 
     Attributes:
@@ -124,11 +124,11 @@ class Leadership(Protocol):
         """Return the leader; None if there is none, as far as this scheduler knows."""
         ...
 
-    def memory(self) -> LeaderMemory | None:
+    def memory(self) -> LeaderState | None:
         """Return the leader's in-memory state; None if this scheduler does not lead."""
         ...
 
-    async def wait_memory(self, after: LeaderMemory | None) -> LeaderMemory | None:
+    async def wait_memory(self, after: LeaderState | None) -> LeaderState | None:
         """Return `memory()` once it is another object than `after`; None when it leads no more."""
         ...
 

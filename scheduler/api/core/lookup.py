@@ -11,7 +11,7 @@ from typing import Final
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import NodeRecord, ProjectSpec, ServiceKey, ServiceRecord, ServiceRevision
 from dray.names import NodeId, is_id
-from dray.scheduler.planning.reconcile.damage import damage_of, told_of
+from dray.scheduler.planning.reconcile.damage import damage_of, describe_damage
 from dray.scheduler.store.core.keys import assignment_key, node_key
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -156,7 +156,7 @@ def refuse_damaged(snapshot: Snapshot, *, project: str = "", node_id: NodeId | N
         key, subject = damage_of(snapshot).projects.get(project, ""), f"project {project}"
     if key:
         raise FailedPrecondition(
-            f"{subject} is left unchanged: {told_of(snapshot, key)}",
+            f"{subject} is left unchanged: {describe_damage(snapshot, key)}",
             hint="upgrade this scheduler if a newer one wrote it; otherwise restore etcd from a "
             f"backup, or delete the value with `etcdctl del {key}`",
         )

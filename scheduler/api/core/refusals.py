@@ -5,10 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 from dray.scheduler.planning.placement import ClusterView, RefusalReason, TaskGroup
-from dray.scheduler.planning.placement.columns.request import Ask
-from dray.scheduler.planning.placement.constraints.conditions import conditions, resource_reason
-from dray.scheduler.planning.placement.node import RESOURCES, TASKS
-from dray.scheduler.planning.placement.room import Room
+from dray.scheduler.planning.placement.columns.request import TaskRequest
+from dray.scheduler.planning.placement.constraints.conditions import (
+    condition_masks,
+    resource_reason,
+)
+from dray.scheduler.planning.placement.node import RESOURCES, TASKS_COLUMN
+from dray.scheduler.planning.placement.placement_state import PlacementState
 from dray.units import format_bytes, format_cpus
 from dray.views import NodeRefusal
 
@@ -21,9 +24,9 @@ _BYTES: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
 
 def node_refusals(view: ClusterView, group: TaskGroup) -> tuple[NodeRefusal, ...]:
     """Return all refusal reasons of each node, the node with the fewest first."""
-    room = Room(view, [group])
+    room = PlacementState(view, [group])
     ask = room.ask(group)
-    masks = conditions(room, group, ask)
+    masks = condition_masks(room, group, ask)
     refusals = []
     for row, node in enumerate(view.nodes):
         reasons = [reason for reason, mask in masks if not mask[row]]
@@ -36,10 +39,16 @@ def node_refusals(view: ClusterView, group: TaskGroup) -> tuple[NodeRefusal, ...
     return tuple(refusals[:NODES_MAX])
 
 
-def _describe_refusal(room: Room, ask: Ask, row: int, reason: RefusalReason) -> str:
+def _describe_refusal(
+    room: PlacementState, ask: TaskRequest, row: int, reason: RefusalReason
+) -> str:
     """Return why a node was refused: "memory: asks 2GiB, free 1.2GiB of 8GiB"."""
     for column in ask.columns:
-        if column == TASKS or column >= len(RESOURCES) or resource_reason(column) is not reason:
+        if (
+            column == TASKS_COLUMN
+            or column >= len(RESOURCES)
+            or resource_reason(column) is not reason
+        ):
             continue
         asked = int(ask.amounts[column])
         free = max(int(room.board.free[row, column]), 0)

@@ -42,7 +42,7 @@ from dray.names import NodeId, TaskId
 from dray.node_messages import PullProgress
 from dray.scheduler.api.core.canary import canary_message, canary_status, traffic_percent
 from dray.scheduler.api.core.drain_blockers import drain_blockers
-from dray.scheduler.api.core.interfaces import LeaderMemory
+from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.stuck_runs import stuck_runs
 from dray.scheduler.api.core.task_warnings import crash_warning, node_warning, why_outdated
 from dray.scheduler.planning.reconcile import AssignedTask, NodeObservation, TaskIndex
@@ -63,14 +63,14 @@ from dray.views import (
     Task,
 )
 
-__all__ = ["UNCHECKED", "State", "ports_bytes"]
+__all__ = ["HEALTH_PENDING_REASON", "State", "ports_bytes"]
 
 PROBLEMS_MAX: Final = 10
 PORTS_MAX: Final = 51  # in a project summary: lists show 50, and that there are more
 NEVER: Final = float("inf")
 _PORT_BYTES: Final = 32  # of one in a reply, beside its texts
 _MB: Final = 1_000_000  # as registries and `docker pull` count
-UNCHECKED: Final = "its health check has not succeeded yet"
+HEALTH_PENDING_REASON: Final = "its health check has not succeeded yet"
 _CONNECTED_CONDITIONS: Final = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
 # Why the leader judges a node so.
 _CONDITION_TEXTS: Final[Mapping[NodeCondition, str]] = {
@@ -100,7 +100,7 @@ class State:
 
     snapshot: Snapshot
     index: TaskIndex
-    memory: LeaderMemory | None = None
+    memory: LeaderState | None = None
     now_unix_s: float = 0.0
 
     # --- tasks ---
@@ -206,7 +206,7 @@ class State:
         self, key: ServiceKey, *, with_ended: bool = False
     ) -> list[AssignedTask | SlotKey]:
         """Return the tasks of a service, and its slots that have none yet, by slot."""
-        held = self.index.of_service(key)
+        held = self.index.service_logs(key)
         slots: list[AssignedTask | SlotKey] = [
             assigned for assigned in held if with_ended or not self._no_longer_counts(assigned)
         ]
@@ -240,7 +240,7 @@ class State:
     def _slots_to_count(self, key: ServiceKey) -> Iterator[_SlotSummary]:
         """Yield what `tasks_of` would, without the cost of making its replies."""
         live = set()
-        for held in self.index.of_service(key):
+        for held in self.index.service_logs(key):
             if not held.task.stop:
                 live.add(held.task.slot.slot)
             if not self._no_longer_counts(held):
@@ -311,7 +311,7 @@ class State:
         if reason:
             return reason
         is_taken = any(
-            assigned.task.slot == slot for assigned in self.index.of_service(slot.service_key)
+            assigned.task.slot == slot for assigned in self.index.service_logs(slot.service_key)
         )
         if is_taken:
             return "waits for the previous container to stop"
@@ -455,7 +455,7 @@ class State:
         """Return whether all tasks of a service have exited permanently, and one has failed."""
         reports = [
             self._report(assigned)
-            for assigned in self.index.of_service(key)
+            for assigned in self.index.service_logs(key)
             if not assigned.task.stop
         ]
         ends = [
@@ -738,7 +738,7 @@ def _problems(tasks: list[Task]) -> tuple[str, ...]:
     fine = (SlotState.COMPLETED, SlotState.STOPPING)
     troubled = (task for task in tasks if task.state not in fine or task.is_crash_looping)
     reasons = Counter(task.reason for task in troubled if task.reason)
-    reasons[UNCHECKED] = sum(
+    reasons[HEALTH_PENDING_REASON] = sum(
         task.state is SlotState.RUNNING and not _is_ready(task) for task in tasks
     )
     return tuple(reason for reason, count in reasons.most_common(PROBLEMS_MAX) if count)

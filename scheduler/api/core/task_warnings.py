@@ -13,7 +13,7 @@ from dray.model import (
     NodeRecord,
     ServiceSpec,
 )
-from dray.scheduler.planning.placement.constraints.eligibility import why_unsuited
+from dray.scheduler.planning.placement.constraints.eligibility import ineligibility_reason
 from dray.scheduler.planning.reconcile import NodeObservation
 
 __all__ = ["crash_warning", "node_warning", "why_outdated"]
@@ -32,7 +32,7 @@ def node_warning(spec: ServiceSpec, node: NodeRecord, observation: NodeObservati
     """Return why a task should not stay on its node; empty: it may."""
     if observation.condition is NodeCondition.ISOLATED:
         return f"node {node.name} is isolated: no other node reaches it"
-    why = why_unsuited(spec, node, observation.info) if observation.info else ""
+    why = ineligibility_reason(spec, node, observation.info) if observation.info else ""
     return f"node {node.name} {why}" if why else ""
 
 

@@ -9,11 +9,11 @@ from dray.api.v1 import cluster_pb2
 from dray.errors import DrayError, InvalidRequest
 from dray.model import ServiceKey
 from dray.node_messages import OpenRelay
-from dray.scheduler.api.context import Answer, Environment, States
+from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_service
 from dray.scheduler.api.core.state import State
 from dray.scheduler.api.reads.jobs import job_of
-from dray.scheduler.api.reads.preview import Previews, cut
+from dray.scheduler.api.reads.preview import Previews, truncate_slots
 from dray.views import (
     ExplainServiceResponse,
     LogLine,
@@ -29,7 +29,7 @@ __all__ = ["Explanations"]
 
 LOG_LINES_DEFAULT: Final = 10
 LOG_LINES_MAX: Final = 100
-LOG_S: Final = 1.5  # for the log tails; the rest is reported without them
+LOG_TIMEOUT_S: Final = 1.5  # for the log tails; the rest is reported without them
 ATTEMPTS_MAX: Final = 10
 RESTARTING_MAX: Final = 10  # tasks whose logs are read
 _FAILING_STATES: Final = frozenset({SlotState.FAILED, SlotState.UNHEALTHY})
@@ -38,13 +38,15 @@ _FAILING_STATES: Final = frozenset({SlotState.FAILED, SlotState.UNHEALTHY})
 class Explanations:
     """One scheduler's handler of `ExplainService`."""
 
-    def __init__(self, environment: Environment, states: States, previews: Previews) -> None:
+    def __init__(
+        self, environment: ApiEnvironment, states: StateProvider, previews: Previews
+    ) -> None:
         """Answer from `states`, and from plans of `previews`."""
         self._previews = previews
         self._environment = environment
         self._states = states
 
-    async def explain_service(self, request: cluster_pb2.ExplainServiceRequest) -> Answer:
+    async def explain_service(self, request: cluster_pb2.ExplainServiceRequest) -> HandlerResult:
         """Explain why a service is not in its desired state."""
         wanted = request.log_lines_max if request.HasField("log_lines_max") else LOG_LINES_DEFAULT
         if not 0 <= wanted <= LOG_LINES_MAX:
@@ -75,7 +77,7 @@ class Explanations:
         warnings = (
             warning for warning in planned.warnings if warning.split(": ", 1)[-1] not in problems
         )
-        return Answer(reply, state, tuple(warnings))
+        return HandlerResult(reply, state, tuple(warnings))
 
     async def _explain_restart(
         self, state: State, task: Task, lines_max: int
@@ -94,7 +96,7 @@ class Explanations:
         lines: list[LogLine] = []
         try:
             async with (
-                asyncio.timeout(LOG_S),
+                asyncio.timeout(LOG_TIMEOUT_S),
                 self._environment.relays.open(task.node_id, OpenRelay(logs=query)) as relay,
             ):
                 async for message in relay.output():
@@ -118,6 +120,6 @@ def _pending_explanations(tasks: list[Task]) -> tuple[PendingExplanation, ...]:
         if task.state is SlotState.PENDING:
             groups.setdefault(task.reason, []).append(task)
     return tuple(
-        cut(PendingExplanation(tuple(task.slot for task in group), reason))
+        truncate_slots(PendingExplanation(tuple(task.slot for task in group), reason))
         for reason, group in groups.items()
     )

@@ -24,7 +24,7 @@ from dray.model import (
 )
 from dray.names import ID_BYTES, NodeId, TaskId, id_text
 from dray.scheduler.api.contents import Contents
-from dray.scheduler.api.context import Answer, Environment, States
+from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.changes import service_changes
 from dray.scheduler.api.core.etcd_servers import etcd_statuses
 from dray.scheduler.api.core.events import newest_first
@@ -40,9 +40,9 @@ from dray.scheduler.api.core.lookup import (
 from dray.scheduler.api.core.outcomes import Outcomes, observed_outcome
 from dray.scheduler.api.core.state import State, ports_bytes
 from dray.scheduler.api.core.task_history import task_history
-from dray.scheduler.api.reads.paging import Page, Pages
+from dray.scheduler.api.reads.paging import Page, Paginator
 from dray.scheduler.planning.reconcile import AssignedTask
-from dray.scheduler.planning.reconcile.damage import told_of
+from dray.scheduler.planning.reconcile.damage import describe_damage
 from dray.views import (
     DiffRevisionsResponse,
     GetClusterInfoResponse,
@@ -64,45 +64,49 @@ from dray.views import (
     Task,
 )
 
-__all__ = ["Reads"]
+__all__ = ["ReadHandlers"]
 
-COUNTED_AT_ONCE_MAX: Final = 10_000  # tasks that are counted again for every status: 50 ms
-COUNTS_KEPT_S: Final = 5.0  # how old the counts of more tasks may be: 2,000,000 take seconds
+UNCACHED_COUNT_TASKS_MAX: Final = 10_000  # tasks that are counted again for every status: 50 ms
+COUNT_CACHE_TTL_S: Final = 5.0  # how old the counts of more tasks may be: 2,000,000 take seconds
 PROBLEMS_MAX: Final = 100  # in a status
 STATUS_LISTED_MAX: Final = 16  # schedulers, and servers of etcd, in a status
 
 
-class Reads:
+class ReadHandlers:
     """One scheduler's handlers of the read-only RPCs."""
 
-    def __init__(self, environment: Environment, states: States) -> None:
+    def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
         """Answer from `states`."""
         self._environment = environment
         self._states = states
-        self._pages = Pages(environment.scheduler_id, states, environment.clock)
+        self._pages = Paginator(environment.scheduler_id, states, environment.clock)
         self._counting = asyncio.Lock()
         self._counts: tuple[float, bool, tuple[SlotStateCount, ...]] | None = None
 
     # --- the cluster ---
 
-    async def get_cluster_info(self, request: cluster_pb2.GetClusterInfoRequest) -> Answer:
+    async def get_cluster_info(self, request: cluster_pb2.GetClusterInfoRequest) -> HandlerResult:
         """Return the cluster record and this scheduler's version."""
         state = self._states.current()
         version = self._environment.version
-        return Answer(
+        return HandlerResult(
             GetClusterInfoResponse(
                 cluster=state.snapshot.cluster, version=version, wire_minor=WIRE_MINOR
             ),
             state,
         )
 
-    async def get_status(self, request: cluster_pb2.GetStatusRequest) -> Answer:
+    async def get_status(self, request: cluster_pb2.GetStatusRequest) -> HandlerResult:
         """Return the health of the cluster."""
         store = await self._environment.store_status()
         full_here = await asyncio.to_thread(self._environment.full_etcd_disk)
         state = self._states.current()
         servers = etcd_statuses(
-            store, state, self._own_host(state), full_here, is_own=self._environment.runs_store
+            store,
+            state,
+            self._own_host(state),
+            full_here,
+            is_own=self._environment.has_managed_etcd,
         )
         leader = self._environment.leadership.leader()
         memory = state.memory
@@ -116,7 +120,7 @@ class Reads:
             orphans=sum(map(len, memory.orphans.values())) if memory else 0,
             problems=_problems(state),
         )
-        return Answer(reply, state)
+        return HandlerResult(reply, state)
 
     def _own_host(self, state: State) -> str:
         """Return the host that this scheduler is reached at; empty: it is not in the store."""
@@ -126,12 +130,12 @@ class Reads:
 
     async def _slot_counts(self, state: State) -> tuple[SlotStateCount, ...]:
         """Return the number of slots in each state; of a large cluster, from a few seconds ago."""
-        if state.index.task_count <= COUNTED_AT_ONCE_MAX:
+        if state.index.task_count <= UNCACHED_COUNT_TASKS_MAX:
             return state.slot_counts()
         async with self._counting:
             clock, cached = self._environment.clock, self._counts
             is_observed = state.memory is not None
-            is_new = cached is not None and clock.monotonic_s() - cached[0] <= COUNTS_KEPT_S
+            is_new = cached is not None and clock.monotonic_s() - cached[0] <= COUNT_CACHE_TTL_S
             if cached is not None and is_new and cached[1] is is_observed:
                 return cached[2]
             counts = await self._states.beside(state, State.slot_counts)
@@ -140,15 +144,15 @@ class Reads:
 
     # --- projects and services ---
 
-    async def get_project(self, request: cluster_pb2.GetProjectRequest) -> Answer:
+    async def get_project(self, request: cluster_pb2.GetProjectRequest) -> HandlerResult:
         """Return one project."""
         state = self._states.current()
         find_project(state.snapshot, request.project)
         spec = project_spec(state.snapshot, request.project)
         reply = GetProjectResponse(project=state.project(request.project), spec=spec)
-        return Answer(reply, state)
+        return HandlerResult(reply, state)
 
-    async def get_config(self, request: cluster_pb2.GetConfigRequest) -> Answer:
+    async def get_config(self, request: cluster_pb2.GetConfigRequest) -> HandlerResult:
         """Return the content of a config."""
         state = self._states.current()
         find_project(state.snapshot, request.project)
@@ -156,27 +160,27 @@ class Reads:
         content = await contents.content(request.project, ContentKind.CONFIG, request.config)
         if content is None:
             raise NotFound(f"project {request.project} has no config {request.config[:100]!r}")
-        return Answer(GetConfigResponse(content=content), state)
+        return HandlerResult(GetConfigResponse(content=content), state)
 
-    async def list_projects(self, request: cluster_pb2.ListProjectsRequest) -> Answer:
+    async def list_projects(self, request: cluster_pb2.ListProjectsRequest) -> HandlerResult:
         """Return projects by name."""
         page = self.page(request, lambda state: sorted(state.snapshot.projects))
         projects = await self._states.beside(
             page.state, lambda state: tuple(map(state.project, page.items))
         )
-        return Answer(
+        return HandlerResult(
             ListProjectsResponse(projects=projects, next_page_token=page.next_token), page.state
         )
 
-    async def get_service(self, request: cluster_pb2.GetServiceRequest) -> Answer:
+    async def get_service(self, request: cluster_pb2.GetServiceRequest) -> HandlerResult:
         """Return one service with its newest revision, or a kept one."""
         state = self._states.current()
         record = find_service(state.snapshot, request.project, request.service)
         if request.HasField("revision"):
             record = find_revision(state.snapshot, record, request.revision)
-        return Answer(GetServiceResponse(service=state.service(record)), state)
+        return HandlerResult(GetServiceResponse(service=state.service(record)), state)
 
-    async def list_services(self, request: cluster_pb2.ListServicesRequest) -> Answer:
+    async def list_services(self, request: cluster_pb2.ListServicesRequest) -> HandlerResult:
         """Return services by project and name."""
         project = request.project
 
@@ -190,11 +194,11 @@ class Reads:
         page = self.page(request, keys, size)
         services = page.state.snapshot.services
         views = tuple(page.state.service(services[key]) for key in page.items)
-        return Answer(
+        return HandlerResult(
             ListServicesResponse(services=views, next_page_token=page.next_token), page.state
         )
 
-    async def list_revisions(self, request: cluster_pb2.ListRevisionsRequest) -> Answer:
+    async def list_revisions(self, request: cluster_pb2.ListRevisionsRequest) -> HandlerResult:
         """Return a service's kept revisions, newest first."""
 
         def kept(state: State) -> list[ServiceRecord]:
@@ -202,12 +206,12 @@ class Reads:
             return Outcomes(state.snapshot, partial(observed_outcome, state)).history(newest)
 
         page = self.page(request, kept, lambda _, record: len(to_bytes(record)))
-        return Answer(
+        return HandlerResult(
             ListRevisionsResponse(revisions=page.items, next_page_token=page.next_token),
             page.state,
         )
 
-    async def diff_revisions(self, request: cluster_pb2.DiffRevisionsRequest) -> Answer:
+    async def diff_revisions(self, request: cluster_pb2.DiffRevisionsRequest) -> HandlerResult:
         """Return the differences between two revisions of a service."""
         state = self._states.current()
         newest = find_service(state.snapshot, request.project, request.service)
@@ -237,11 +241,11 @@ class Reads:
         reply = DiffRevisionsResponse(
             from_revision=before.revision, to_revision=to.revision, changes=changes
         )
-        return Answer(reply, state)
+        return HandlerResult(reply, state)
 
     # --- tasks ---
 
-    async def get_task(self, request: cluster_pb2.GetTaskRequest) -> Answer:
+    async def get_task(self, request: cluster_pb2.GetTaskRequest) -> HandlerResult:
         """Return one task."""
         if len(request.task_id) != ID_BYTES:
             raise InvalidRequest("task_id must have 16 bytes", context={"field": "task_id"})
@@ -250,9 +254,9 @@ class Reads:
         held = state.index.task(task_id)
         if held is None:
             raise NotFound(f"there is no task {task_id}", hint="see `dray ps`")
-        return Answer(GetTaskResponse(task=state.task(held, with_usage=True)), state)
+        return HandlerResult(GetTaskResponse(task=state.task(held, with_usage=True)), state)
 
-    async def list_tasks(self, request: cluster_pb2.ListTasksRequest) -> Answer:
+    async def list_tasks(self, request: cluster_pb2.ListTasksRequest) -> HandlerResult:
         """Return tasks by slot."""
         page = self.page(
             request,
@@ -264,11 +268,13 @@ class Reads:
             item if isinstance(item, Task) else page.state.task_of(item, with_usage=usage)
             for item in page.items
         )
-        return Answer(ListTasksResponse(tasks=tasks, next_page_token=page.next_token), page.state)
+        return HandlerResult(
+            ListTasksResponse(tasks=tasks, next_page_token=page.next_token), page.state
+        )
 
     # --- nodes ---
 
-    async def get_node(self, request: cluster_pb2.GetNodeRequest) -> Answer:
+    async def get_node(self, request: cluster_pb2.GetNodeRequest) -> HandlerResult:
         """Return one node."""
         state = self._states.current()
         record = find_node(state.snapshot, request.node)
@@ -279,9 +285,9 @@ class Reads:
             orphans=memory.orphans.get(record.node_id, ()) if memory else (),
             evidence=tuple(finding for finding in evidence if finding.target == record.node_id),
         )
-        return Answer(reply, state)
+        return HandlerResult(reply, state)
 
-    async def list_nodes(self, request: cluster_pb2.ListNodesRequest) -> Answer:
+    async def list_nodes(self, request: cluster_pb2.ListNodesRequest) -> HandlerResult:
         """Return nodes by name."""
 
         def ids(state: State) -> list[NodeId]:
@@ -291,14 +297,16 @@ class Reads:
         page = self.page(request, ids)
         nodes = page.state.snapshot.nodes
         views = tuple(page.state.node(nodes[node_id]) for node_id in page.items)
-        return Answer(ListNodesResponse(nodes=views, next_page_token=page.next_token), page.state)
+        return HandlerResult(
+            ListNodesResponse(nodes=views, next_page_token=page.next_token), page.state
+        )
 
     # --- events ---
 
-    async def list_events(self, request: cluster_pb2.ListEventsRequest) -> Answer:
+    async def list_events(self, request: cluster_pb2.ListEventsRequest) -> HandlerResult:
         """Return events, newest first."""
         page = self.page(request, lambda state: list(_events(state, request)))
-        return Answer(
+        return HandlerResult(
             ListEventsResponse(events=page.items, next_page_token=page.next_token), page.state
         )
 
@@ -314,7 +322,7 @@ class Reads:
 
 def _problems(state: State) -> tuple[str, ...]:
     """Return the records, projects and nodes that are skipped because of errors."""
-    damaged = (told_of(state.snapshot, key) for key in sorted(state.snapshot.damaged))
+    damaged = (describe_damage(state.snapshot, key) for key in sorted(state.snapshot.damaged))
     others = state.memory.problems if state.memory else ()
     return tuple(islice(chain(damaged, others), PROBLEMS_MAX))
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from dray.api.v1 import cluster_pb2
-from dray.scheduler.api.context import Answer, States
+from dray.scheduler.api.context import HandlerResult, StateProvider
 from dray.scheduler.api.core.state import State
-from dray.scheduler.ingress.core.wanted import acme_settings, route_statuses
+from dray.scheduler.ingress.core.routes import acme_settings, route_statuses
 from dray.scheduler.store.core.records import IngressKey
 from dray.views import GetIngressResponse, RouteStatus, RouteTraffic
 
@@ -17,11 +17,11 @@ __all__ = ["IngressCalls"]
 class IngressCalls:
     """One scheduler's handler of `GetIngress`."""
 
-    def __init__(self, states: States) -> None:
+    def __init__(self, states: StateProvider) -> None:
         """Answer from `states`."""
         self._states = states
 
-    async def get(self, _: cluster_pb2.GetIngressRequest) -> Answer:
+    async def get(self, _: cluster_pb2.GetIngressRequest) -> HandlerResult:
         """Return the routes, and the status of their certificates."""
         state = self._states.current()
         snapshot = state.snapshot
@@ -31,7 +31,7 @@ class IngressCalls:
             routes=tuple(self._with_traffic(status, state) for status in route_statuses(snapshot)),
             authority=authority.public if authority else b"",
         )
-        return Answer(reply, state)
+        return HandlerResult(reply, state)
 
     def _with_traffic(self, status: RouteStatus, state: State) -> RouteStatus:
         """Return a route's status with its traffic, if this is the leader.

@@ -11,10 +11,10 @@ from dray.api.v1 import cluster_pb2
 from dray.errors import InvalidRequest
 from dray.model import GLOBAL_KINDS, JOB_KINDS, ONLY_BY_HAND, ServiceKey, ServiceRecord
 from dray.names import NodeId
-from dray.scheduler.api.context import Answer
+from dray.scheduler.api.context import HandlerResult
 from dray.scheduler.api.core.lookup import find_project, find_service
 from dray.scheduler.api.core.state import State
-from dray.scheduler.api.reads.handlers import Reads
+from dray.scheduler.api.reads.handlers import ReadHandlers
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.store.core.records import JobVerdict, RunVerdict
 from dray.views import Job, ListJobsResponse, Run, SlotState, Task
@@ -27,7 +27,7 @@ _NAME_BYTES: Final = 65  # of a node, at most
 _FINISHED_STATES: Final = frozenset({SlotState.COMPLETED, SlotState.FAILED})
 
 
-async def list_jobs(reads: Reads, request: cluster_pb2.ListJobsRequest) -> Answer:
+async def list_jobs(reads: ReadHandlers, request: cluster_pb2.ListJobsRequest) -> HandlerResult:
     """Return jobs by project and name."""
     sizes: Counter[ServiceKey] = Counter()
 
@@ -44,7 +44,7 @@ async def list_jobs(reads: Reads, request: cluster_pb2.ListJobsRequest) -> Answe
         return tuple(runs.job(key) for key in page.items)
 
     jobs = await asyncio.to_thread(jobs_of, page.state)  # time zones are read from files
-    return Answer(ListJobsResponse(jobs=jobs, next_page_token=page.next_token), page.state)
+    return HandlerResult(ListJobsResponse(jobs=jobs, next_page_token=page.next_token), page.state)
 
 
 def job_of(state: State, key: ServiceKey) -> Job | None:

@@ -10,7 +10,7 @@ from dray.convert import from_proto
 from dray.errors import DeadlineExceeded, InvalidRequest, PeerMisbehaved, Unavailable
 from dray.model import NodeRecord
 from dray.node_messages import MembersQuery, OpenRelay
-from dray.scheduler.api.context import Answer, Environment, States
+from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_node
 from dray.scheduler.api.core.state import State
 from dray.views import (
@@ -25,10 +25,12 @@ from dray.views import (
     UsageQuery,
 )
 
-__all__ = ["PASSED_ON_S", "NodeQueries"]
+__all__ = ["FORWARDED_QUERY_TIMEOUT_S", "NodeQueries"]
 
-ANSWER_S: Final = 8.0  # 5 s to open the relay, plus time to read the response
-PASSED_ON_S: Final = ANSWER_S + 1.0  # when forwarded to the leader; clients wait for 10 s
+RESPONSE_TIMEOUT_S: Final = 8.0  # 5 s to open the relay, plus time to read the response
+FORWARDED_QUERY_TIMEOUT_S: Final = (
+    RESPONSE_TIMEOUT_S + 1.0
+)  # when forwarded to the leader; clients wait for 10 s
 MEMBERS_MAX: Final = 10_000
 
 T = TypeVar("T")
@@ -37,21 +39,21 @@ T = TypeVar("T")
 class NodeQueries:
     """One scheduler's handlers of the RPCs that query a node."""
 
-    def __init__(self, environment: Environment, states: States) -> None:
+    def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
         """Ask through the environment's relays."""
         self._environment = environment
         self._states = states
 
-    async def list_members(self, request: cluster_pb2.ListMembersRequest) -> Answer:
+    async def list_members(self, request: cluster_pb2.ListMembersRequest) -> HandlerResult:
         """Return the members of gossip as one node sees them, by name."""
         state = self._states.current()
         record = find_node(state.snapshot, request.node)
         answers = await self._ask(record, OpenRelay(members=MembersQuery()), MembersAnswer)
         members: list[GossipMember] = [member for answer in answers for member in answer.members]
         members.sort(key=lambda member: (member.name, member.node_id))
-        return Answer(ListMembersResponse(members=tuple(members[:MEMBERS_MAX])), state)
+        return HandlerResult(ListMembersResponse(members=tuple(members[:MEMBERS_MAX])), state)
 
-    async def explain_dns(self, request: cluster_pb2.ExplainDnsRequest) -> Answer:
+    async def explain_dns(self, request: cluster_pb2.ExplainDnsRequest) -> HandlerResult:
         """Return what a node's DNS answers for a name, and why."""
         query = from_proto(request.query, DnsQuery, name="query")
         if not query.name:
@@ -59,22 +61,22 @@ class NodeQueries:
         state = self._states.current()
         record = find_node(state.snapshot, request.node) if request.node else _any_ready_node(state)
         answers = await self._ask(record, OpenRelay(dns=query), DnsAnswer)
-        return Answer(ExplainDnsResponse(node=record.name, answer=answers[-1]), state)
+        return HandlerResult(ExplainDnsResponse(node=record.name, answer=answers[-1]), state)
 
-    async def get_usage_history(self, request: cluster_pb2.GetUsageHistoryRequest) -> Answer:
+    async def get_usage_history(self, request: cluster_pb2.GetUsageHistoryRequest) -> HandlerResult:
         """Return a node's resource usage over the last hour."""
         query = from_proto(request.query, UsageQuery, name="query")
         state = self._states.current()
         record = find_node(state.snapshot, request.node)
         answers = await self._ask(record, OpenRelay(usage=query), UsageHistory)
-        return Answer(GetUsageHistoryResponse(history=answers[-1]), state)
+        return HandlerResult(GetUsageHistoryResponse(history=answers[-1]), state)
 
     async def _ask(self, record: NodeRecord, request: OpenRelay, kind: type[T]) -> list[T]:
         """Query a node through a relay, and return its responses; at least one."""
         responses: list[T] = []
         try:
             async with (
-                asyncio.timeout(ANSWER_S),
+                asyncio.timeout(RESPONSE_TIMEOUT_S),
                 self._environment.relays.open(record.node_id, request) as relay,
             ):
                 async for message in relay.output():
@@ -83,7 +85,8 @@ class NodeQueries:
                     responses.append(message)
         except TimeoutError as error:
             raise DeadlineExceeded(
-                f"node {record.name} did not answer within {ANSWER_S:g} s", retryable=False
+                f"node {record.name} did not answer within {RESPONSE_TIMEOUT_S:g} s",
+                retryable=False,
             ) from error
         except Unavailable as error:  # only the leader can ask it: a retry elsewhere does not help
             raise Unavailable(

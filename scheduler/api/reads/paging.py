@@ -17,14 +17,14 @@ from dray.clock import Clock
 from dray.convert.wire import PAGE_ITEMS_MAX
 from dray.errors import DrayError, ErrorCode, InvalidRequest
 from dray.names import SchedulerId
-from dray.scheduler.api.context import States
+from dray.scheduler.api.context import StateProvider
 from dray.scheduler.api.core.state import State
 
-__all__ = ["LISTS_MAX", "LIST_KEPT_S", "Page", "Pages"]
+__all__ = ["LIST_TTL_S", "OPEN_LISTS_MAX", "Page", "Paginator"]
 
 PAGE_BYTES_MAX: Final = 3_145_728  # of large items; a message has 4 MiB
-LISTS_MAX: Final = 64  # the oldest is evicted
-LIST_KEPT_S: Final = 60.0
+OPEN_LISTS_MAX: Final = 64  # the oldest is evicted
+LIST_TTL_S: Final = 60.0
 _TOKEN_PATTERN: Final = re.compile(r"([a-z2-7]{26})\.([0-9]{1,18})\.([0-9]{1,18})")
 
 T = TypeVar("T")
@@ -39,10 +39,10 @@ class Page(Generic[T]):
     state: State
 
 
-class Pages:
+class Paginator:
     """The lists of this scheduler that are being read page by page."""
 
-    def __init__(self, scheduler_id: SchedulerId, states: States, clock: Clock) -> None:
+    def __init__(self, scheduler_id: SchedulerId, states: StateProvider, clock: Clock) -> None:
         """Take states from `states`, keep time by `clock`."""
         self._scheduler_id = scheduler_id
         self._states = states
@@ -116,11 +116,11 @@ class Pages:
     def _cache_list(self, state: State, number: int) -> int:
         """Cache a list's state for another TTL, and return its number; pass 0 for a new list."""
         self._expire()
-        expires_s = self._clock.monotonic_s() + LIST_KEPT_S
+        expires_s = self._clock.monotonic_s() + LIST_TTL_S
         if number:
             self._cached_lists[number] = (expires_s, state)
             return number
-        while len(self._cached_lists) >= LISTS_MAX:
+        while len(self._cached_lists) >= OPEN_LISTS_MAX:
             del self._cached_lists[min(self._cached_lists)]
         self._last_list_number += 1
         self._cached_lists[self._last_list_number] = (expires_s, state)

@@ -14,11 +14,11 @@ from dataclasses import dataclass, replace
 from dray.convert.fields import LIST_ITEMS_MAX
 from dray.model import NO_EPOCH, RebalanceMode, ServiceKey, SlotKey
 from dray.names import NodeId
-from dray.scheduler.api.context import Environment
-from dray.scheduler.api.core.interfaces import LeaderMemory
+from dray.scheduler.api.context import ApiEnvironment
+from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.refusals import node_refusals
 from dray.scheduler.planning.placement import PlacementResult, Unplaced, plan_moves
-from dray.scheduler.planning.rebalance import GOALS, staying
+from dray.scheduler.planning.rebalance import MOVE_GOALS, unmovable_services
 from dray.scheduler.planning.reconcile import (
     Action,
     CreateTask,
@@ -28,10 +28,10 @@ from dray.scheduler.planning.reconcile import (
     StopTask,
     TaskIndex,
 )
-from dray.scheduler.planning.round.fault_isolation import planned_in_parts
-from dray.scheduler.planning.round.node_columns import NodeColumns, groups_of
-from dray.scheduler.planning.round.plan import RoundPlan, plan_round, with_leaving
-from dray.scheduler.planning.round.transactions import Batch, batches_of
+from dray.scheduler.planning.round.fault_isolation import plan_with_fault_isolation
+from dray.scheduler.planning.round.node_columns import NodeColumns, build_task_groups
+from dray.scheduler.planning.round.plan import RoundPlan, plan_round, with_leaving_tasks
+from dray.scheduler.planning.round.transactions import Batch, step_batches
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
     NodeRefusal,
@@ -43,11 +43,11 @@ from dray.views import (
     RefusalCount,
 )
 
-__all__ = ["Planned", "Previews", "cut"]
+__all__ = ["PlanPreview", "Previews", "truncate_slots"]
 
 
 @dataclass(frozen=True, slots=True)
-class Planned:
+class PlanPreview:
     """The leader's planned actions, the slots that do not fit, and warnings for the user."""
 
     actions: tuple[PlannedAction, ...] = ()
@@ -55,7 +55,7 @@ class Planned:
     warnings: tuple[str, ...] = ()
 
 
-_NO_LEADER_PREVIEW = Planned(
+_NO_LEADER_PREVIEW = PlanPreview(
     warnings=("there is no leader to plan with, so its actions are not known",)
 )
 
@@ -63,15 +63,15 @@ _NO_LEADER_PREVIEW = Planned(
 class Previews:
     """Computes plans that are not committed."""
 
-    def __init__(self, environment: Environment) -> None:
+    def __init__(self, environment: ApiEnvironment) -> None:
         """Take time and ids from the environment."""
         self._environment = environment
         self._fleet = NodeColumns(environment.rules)
         self._lock = asyncio.Lock()
 
     async def of(
-        self, memory: LeaderMemory | None, after: Snapshot, only: ServiceKey | None = None
-    ) -> Planned:
+        self, memory: LeaderState | None, after: Snapshot, only: ServiceKey | None = None
+    ) -> PlanPreview:
         """Return the leader's next plan if the store were as `after`.
 
         Args:
@@ -85,18 +85,20 @@ class Previews:
             return await asyncio.to_thread(self._plan_preview, memory, after, only)
 
     async def moves(
-        self, memory: LeaderMemory, snapshot: Snapshot, goal: RebalanceGoal, moves_max: int
+        self, memory: LeaderState, snapshot: Snapshot, goal: RebalanceGoal, moves_max: int
     ) -> PlanRebalanceResponse:
         """Return the few moves that would do most for a goal; nothing is changed."""
         async with self._lock:
             return await asyncio.to_thread(self._moves, memory, snapshot, goal, moves_max)
 
     def _moves(
-        self, memory: LeaderMemory, snapshot: Snapshot, goal: RebalanceGoal, moves_max: int
+        self, memory: LeaderState, snapshot: Snapshot, goal: RebalanceGoal, moves_max: int
     ) -> PlanRebalanceResponse:
         view = self._fleet.view(snapshot, memory.observed)
-        stays = staying(snapshot, memory.observed, lambda mode: mode is not RebalanceMode.OFF)
-        plan = plan_moves(view, moves_max, GOALS[goal], stays)
+        stays = unmovable_services(
+            snapshot, memory.observed, lambda mode: mode is not RebalanceMode.OFF
+        )
+        plan = plan_moves(view, moves_max, MOVE_GOALS[goal], stays)
         names = {node_id: record.name for node_id, record in snapshot.nodes.items()}
         there = _slots_by_node(snapshot)
         reason = "empties a node" if goal is RebalanceGoal.COMPACT else "evens out the nodes"
@@ -114,8 +116,8 @@ class Previews:
         return PlanRebalanceResponse(moves=actions, freed_nodes=tuple(freed))
 
     def _plan_preview(
-        self, memory: LeaderMemory, after: Snapshot, only: ServiceKey | None
-    ) -> Planned:
+        self, memory: LeaderState, after: Snapshot, only: ServiceKey | None
+    ) -> PlanPreview:
         observed, held = memory.observed, _index(memory, after)
         services = after.services.keys() | set(held)
         if only is not None:
@@ -133,9 +135,9 @@ class Previews:
                 scope=scope,
             )
             is_whole = scope.services == frozenset(services)
-            return planned, [] if is_whole else list(batches_of(stored, planned.steps, NO_EPOCH))
+            return planned, [] if is_whole else list(step_batches(stored, planned.steps, NO_EPOCH))
 
-        planned, _ = planned_in_parts(part, after, Scope(held, frozenset(services)))
+        planned, _ = plan_with_fault_isolation(part, after, Scope(held, frozenset(services)))
         unplaced = planned.placement.unplaced
         nodes: dict[SlotKey, tuple[NodeRefusal, ...]] = {}
         if only is not None and any(
@@ -147,10 +149,10 @@ class Previews:
                 if isinstance(action, CreateTask | MoveTask) and action.slot.service_key == only
             ]
             view = self._fleet.view(after, observed)
-            groups = with_leaving(groups_of(after, wanted), planned.plan, held)
+            groups = with_leaving_tasks(build_task_groups(after, wanted), planned.plan, held)
             for group in groups:
                 nodes |= dict.fromkeys(group.slots, node_refusals(view, group))
-        return Planned(
+        return PlanPreview(
             _actions(after, planned.plan, planned.placement, only),
             tuple(
                 _explanation(group_refusal, nodes.get(group_refusal.slots[0], ()))
@@ -161,7 +163,7 @@ class Previews:
         )
 
 
-def _index(memory: LeaderMemory, after: Snapshot) -> TaskIndex:
+def _index(memory: LeaderState, after: Snapshot) -> TaskIndex:
     """Return the tasks of a snapshot; the leader's plans have indexed nearly all of them."""
     index = memory.tasks.copy() if memory.tasks else TaskIndex()
     index.update(after)
@@ -225,10 +227,10 @@ def _explanation(unplaced: Unplaced, nodes: tuple[NodeRefusal, ...]) -> PendingE
         )
         for count in unplaced.refusals
     )
-    return cut(PendingExplanation(unplaced.slots, summary, refusals, nodes, change))
+    return truncate_slots(PendingExplanation(unplaced.slots, summary, refusals, nodes, change))
 
 
-def cut(pending: PendingExplanation) -> PendingExplanation:
+def truncate_slots(pending: PendingExplanation) -> PendingExplanation:
     """Truncate an explanation's slots to the message limit, and note how many are omitted."""
     more = len(pending.slots) - LIST_ITEMS_MAX
     if more <= 0:

@@ -18,7 +18,7 @@ from dray.convert import from_proto
 from dray.errors import DrayError, InvalidRequest, NotLeader
 from dray.names import NodeId, is_run_of, run_name
 from dray.node_messages import OpenRelay
-from dray.scheduler.api.context import Environment, States
+from dray.scheduler.api.context import ApiEnvironment, StateProvider
 from dray.scheduler.api.core.lookup import find_project, find_service
 from dray.scheduler.api.core.state import State
 from dray.scheduler.store.core.records import ProjectRecord
@@ -55,7 +55,7 @@ class _Source:
 class LogStreams:
     """The log queries of one scheduler."""
 
-    def __init__(self, environment: Environment, states: States) -> None:
+    def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
         """Ask nodes through the environment's relays."""
         self._environment = environment
         self._states = states
@@ -296,7 +296,7 @@ def _nodes_of(state: State, query: LogQuery) -> list[NodeId]:
         held.node_id
         for key in state.keys_of(query.project)
         if not query.services or is_named(key.service)
-        for held in state.index.of_service(key)
+        for held in state.index.service_logs(key)
         if not query.slots or held.task.slot.slot in query.slots
     }
     for slot, end in state.snapshot.job_verdicts.items():

@@ -29,14 +29,14 @@ from dray.errors import (
 from dray.images import LOOKUPS_MAX, is_reference, registry_of
 from dray.names import NodeId
 from dray.node_messages import OpenRelay, PullProgress
-from dray.scheduler.api.calls import Calls, abort, forward, leader_error
+from dray.scheduler.api.calls import RpcMiddleware, abort, forward, leader_error
 from dray.scheduler.api.contents import Contents
-from dray.scheduler.api.context import Environment, States, response_header
+from dray.scheduler.api.context import ApiEnvironment, StateProvider, response_header
 from dray.scheduler.api.core.interfaces import LeaderInfo, Relay
 from dray.scheduler.api.core.lookup import find_node, find_service
 from dray.scheduler.api.core.state import State
 from dray.scheduler.api.streams.log_merge import LogStreams
-from dray.scheduler.api.writes.core.volume_moves import in_use, services_with
+from dray.scheduler.api.writes.core.volume_moves import services_using_volume, volume_in_use_error
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.data.copies import with_generation, without_copy
 from dray.scheduler.store.core.codec import decode_as, encode
@@ -66,20 +66,22 @@ from dray.views import (
     TaskTarget,
 )
 
-__all__ = ["Streams", "first_of", "heard_out"]
+__all__ = ["StreamHandlers", "drain_requests", "read_opening_message"]
 
 _V = TypeVar("_V")
 
-OPEN_S: Final = 10.0  # for the first message of a stream of requests
+FIRST_MESSAGE_TIMEOUT_S: Final = 10.0  # for the first message of a stream of requests
 PORT_MAX: Final = 65_535
 _REACHABLE: Final = frozenset({SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.STOPPING})
 _COMMAND_BYTES_MAX: Final = 131_072  # Linux's limit for one argument, applied to the whole command
 
 
-class Streams:
+class StreamHandlers:
     """One scheduler's handlers of the streaming RPCs that a node serves."""
 
-    def __init__(self, environment: Environment, states: States, calls: Calls) -> None:
+    def __init__(
+        self, environment: ApiEnvironment, states: StateProvider, calls: RpcMiddleware
+    ) -> None:
         """Serve through the environment's relays, or the leader by `calls`."""
         self._environment = environment
         self._states = states
@@ -279,7 +281,7 @@ class Streams:
     ) -> AsyncIterator[Any]:
         """Yield the responses of a bidirectional streaming call, from here or from the leader."""
         try:
-            first = await first_of(requests, "open")
+            first = await read_opening_message(requests, "open")
             with self._calls.line(method, first.open, context):
                 leader = self._leader_for(first.open)
                 await self._states.prepare()
@@ -370,9 +372,9 @@ class Streams:
             state = self._states.current()
             snapshot = state.snapshot
             if volume.is_emptied:
-                for key in services_with(snapshot, volume.project, volume.name):
-                    if state.index.of_service(key):
-                        raise in_use(key)
+                for key in services_using_volume(snapshot, volume.project, volume.name):
+                    if state.index.service_logs(key):
+                        raise volume_in_use_error(key)
             project = snapshot.projects.get(volume.project)
             known = project.spec.volumes if project and volume.is_emptied else ()
             made = next((spec for spec in known if spec.name == volume.name), None)
@@ -401,20 +403,20 @@ class Streams:
     ) -> Any:
         """Receive an archive, here or at the leader, and return the reply."""
         try:
-            first = await first_of(requests, "open")
+            first = await read_opening_message(requests, "open")
             with self._calls.line(method, first.open, context):
                 leader = self._leader_for(first.open)
                 await self._states.prepare()
                 if leader is not None:
                     return await self._forward_archive(method, first, requests, leader, context)
                 copied_bytes = await self._relay_archive(requests, *place(first.open))
-            await heard_out(requests, context)
+            await drain_requests(requests, context)
             header = to_proto(self._header(), types_pb2.ResponseHeader)
             return getattr(cluster_pb2, f"{method}Response")(
                 header=header, copied_bytes=copied_bytes
             )
         except DrayError as error:
-            await heard_out(requests, context)
+            await drain_requests(requests, context)
             await abort(context, error)
 
     async def _relay_archive(
@@ -463,7 +465,7 @@ class Streams:
         """
         if self._environment.leads:
             return None
-        leader = self._environment.leader_elsewhere()
+        leader = self._environment.remote_leader()
         if leader is None or request.header.forwarded_by:
             raise NotLeader(
                 "there is no leader to reach the nodes through", hint="try again in a moment"
@@ -500,7 +502,7 @@ def _running_task_of_slot(state: State, target: TaskTarget) -> AssignedTask:
         held
         for key in state.keys_of(target.project)
         if key.service == target.service
-        for held in state.index.of_service(key)
+        for held in state.index.service_logs(key)
         if not target.slot or held.task.slot.slot == target.slot
     ]
     for held in tasks:
@@ -533,10 +535,10 @@ def _copy_options(message: Any) -> CopyOptions:
     return options
 
 
-async def first_of(requests: AsyncIterator[Any], field: str) -> Any:
+async def read_opening_message(requests: AsyncIterator[Any], field: str) -> Any:
     """Return the first message of a stream, which opens it."""
     try:
-        async with asyncio.timeout(OPEN_S):
+        async with asyncio.timeout(FIRST_MESSAGE_TIMEOUT_S):
             first = await anext(requests)
     except (StopAsyncIteration, TimeoutError) as error:
         raise InvalidRequest("the stream has no first message") from error
@@ -574,7 +576,7 @@ async def _signal_stop_sending(context: Any) -> None:
         await context.send_initial_metadata(())
 
 
-async def heard_out(requests: AsyncIterator[Any], context: Any) -> None:
+async def drain_requests(requests: AsyncIterator[Any], context: Any) -> None:
     """Read a stream to its end: gRPC may lose the response to a client that is still writing."""
     await _signal_stop_sending(context)
     async for _ in requests:

@@ -19,8 +19,8 @@ from dray.convert import to_proto
 from dray.convert.wire import PART_BYTES
 from dray.errors import DrayError, InvalidRequest, Unavailable
 from dray.model import ServiceKey, ServiceRecord
-from dray.scheduler.api.calls import Calls, abort
-from dray.scheduler.api.context import Environment, States, response_header
+from dray.scheduler.api.calls import RpcMiddleware, abort
+from dray.scheduler.api.context import ApiEnvironment, StateProvider, response_header
 from dray.scheduler.api.core.events import newest_first
 from dray.scheduler.api.core.state import State, ports_bytes
 from dray.scheduler.store.core.shared_environments import (
@@ -38,9 +38,9 @@ from dray.views import (
     WatchResponse,
 )
 
-__all__ = ["BEAT_S", "CHANGES_MAX", "Watches"]
+__all__ = ["CHANGES_MAX", "HEARTBEAT_INTERVAL_S", "Watches"]
 
-BEAT_S: Final = 10.0  # a reply reports the stream's revision at least this often
+HEARTBEAT_INTERVAL_S: Final = 10.0  # a reply reports the stream's revision at least this often
 CHANGES_MAX: Final = 1_000  # of one reply
 _DEBOUNCE_S: Final = 0.1  # changes that come together are sent together
 _USAGE_INTERVAL_S: Final = 5.0
@@ -53,7 +53,9 @@ _Key = tuple[Any, ...]
 class Watches:
     """The watches of one scheduler."""
 
-    def __init__(self, environment: Environment, states: States, calls: Calls) -> None:
+    def __init__(
+        self, environment: ApiEnvironment, states: StateProvider, calls: RpcMiddleware
+    ) -> None:
         """Serve from `states`, or the leader by `calls`."""
         self._environment = environment
         self._states = states
@@ -64,7 +66,7 @@ class Watches:
         try:
             with self._calls.line("Watch", request, context):
                 kinds = _parse_kinds(request)
-                leader = self._environment.leader_elsewhere()
+                leader = self._environment.remote_leader()
                 if leader is not None and not request.header.forwarded_by:
                     async for reply in self._calls.stream_of_leader("Watch", request, leader):
                         yield reply
@@ -89,7 +91,7 @@ class Watches:
         yield WatchResponse(self._header(state), is_reset=is_reset, is_complete=True)
         was_observed = state.memory is not None
         while True:
-            if not was_observed and self._environment.leader_elsewhere() is not None:
+            if not was_observed and self._environment.remote_leader() is not None:
                 raise _leader_changed_error()  # only the leader knows what nodes report
             is_settling = any(map(_is_settling, sent.values()))
             await self._wait_for_change(
@@ -141,7 +143,7 @@ class Watches:
                 )
             )
         try:
-            timeout_s = _USAGE_INTERVAL_S if with_usage else BEAT_S
+            timeout_s = _USAGE_INTERVAL_S if with_usage else HEARTBEAT_INTERVAL_S
             timeout_s = min(timeout_s, _SETTLING_POLL_INTERVAL_S) if is_settling else timeout_s
             done, _ = await asyncio.wait(
                 waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
@@ -163,7 +165,7 @@ class _ObjectReader:
     """
 
     def __init__(
-        self, states: States, clock: Clock, kinds: frozenset[WatchKind], request: Any
+        self, states: StateProvider, clock: Clock, kinds: frozenset[WatchKind], request: Any
     ) -> None:
         self.rest_s = 0.0
         self._clock = clock
@@ -179,7 +181,9 @@ class _ObjectReader:
             objects = dict(self._objects(state))
         else:
             objects = await asyncio.to_thread(lambda: dict(self._objects(state)))
-        self.rest_s = min(_PAUSE_FACTOR * (self._clock.monotonic_s() - start_s), BEAT_S / 2)
+        self.rest_s = min(
+            _PAUSE_FACTOR * (self._clock.monotonic_s() - start_s), HEARTBEAT_INTERVAL_S / 2
+        )
         return objects
 
     def _objects(self, state: State) -> Iterator[tuple[_Key, Any]]:

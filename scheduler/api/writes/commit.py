@@ -43,11 +43,17 @@ from dray.errors import (
 from dray.model import StoreRevision
 from dray.names import IdFactory, RequestId
 from dray.scheduler.api.writes.core.draft import Draft
-from dray.scheduler.store.core.codec import READS, decode_as, encode
+from dray.scheduler.store.core.codec import READ_FORMAT_VERSION, decode_as, encode
 from dray.scheduler.store.core.keys import pending_key, request_key
 from dray.scheduler.store.core.records import RequestRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.store.core.staging import claim, settle, size_of, stage, store_ahead
+from dray.scheduler.store.core.staging import (
+    claim,
+    finish_staged_change,
+    size_of,
+    stage,
+    store_ahead,
+)
 from dray.scheduler.store.interface import (
     Committed,
     Compare,
@@ -62,9 +68,9 @@ from dray.scheduler.store.interface import (
 )
 from dray.scheduler.store.mirror import Mirror
 
-__all__ = ["ANSWER_KEPT_S", "CommitLimits", "Commits", "Intent", "Outcome"]
+__all__ = ["RESPONSE_TTL_S", "CommitLimits", "Committer", "Outcome", "WriteIntent"]
 
-ANSWER_KEPT_S: Final = 3_600  # a response can be found by its request id for at least this long
+RESPONSE_TTL_S: Final = 3_600  # a response can be found by its request id for at least this long
 _LEASE_REUSE_S: Final = 600.0  # new responses share one lease for this long, to save grants
 _RESPONSE_BYTES_MAX: Final = 60_000  # a longer response is stored without its diffs
 _UNCHECKED_BYTES: Final = 8_388_608  # smaller writes skip the quota check
@@ -93,7 +99,7 @@ class CommitLimits:
 
 
 @dataclass(frozen=True, slots=True)
-class Intent:
+class WriteIntent:
     """The identity of a write, which makes it idempotent.
 
     Attributes:
@@ -107,7 +113,7 @@ class Intent:
     request_sha256: bytes
 
     @classmethod
-    def of(cls, request_id: RequestId, request: Message) -> Intent:
+    def of(cls, request_id: RequestId, request: Message) -> WriteIntent:
         """Return the intent of a request; it ignores the header, which forwarding changes."""
         bare = type(request)()
         bare.CopyFrom(request)
@@ -144,7 +150,7 @@ class _Outdated:
     revision: StoreRevision
 
 
-class Commits:
+class Committer:
     """Makes the writes of one scheduler."""
 
     def __init__(
@@ -167,7 +173,7 @@ class Commits:
         self._lease_lock = asyncio.Lock()
 
     async def write(
-        self, intent: Intent, draft_of: Callable[[Snapshot], Draft], *, is_large: bool = False
+        self, intent: WriteIntent, draft_of: Callable[[Snapshot], Draft], *, is_large: bool = False
     ) -> Outcome:
         """Carry out an intent once.
 
@@ -212,7 +218,7 @@ class Commits:
 
     async def _settle(self, project: str, snapshot: Snapshot) -> None:
         """Finish another writer's change of a project, and wait until the mirror shows that."""
-        revision = await settle(self._store, project)
+        revision = await finish_staged_change(self._store, project)
         if revision is not None:
             await self._catch_up(revision)
         elif self._mirror.snapshot.revision == snapshot.revision:  # that writer was faster
@@ -220,7 +226,7 @@ class Commits:
                 async with asyncio.timeout(self._limits.refusal_s):
                     await self._mirror.wait_changed(snapshot.revision)
 
-    async def _commit(self, intent: Intent, draft: Draft) -> Outcome | _Outdated:
+    async def _commit(self, intent: WriteIntent, draft: Draft) -> Outcome | _Outdated:
         """Store a draft and its response in one transaction."""
         record = RequestRecord(
             intent.request_id,
@@ -251,7 +257,7 @@ class Commits:
         if isinstance(outcome, Committed):
             if draft.staged:  # already committed: if applying fails, the next writer finishes it
                 with contextlib.suppress(DrayError):
-                    if (done := await settle(self._store, draft.project)) is not None:
+                    if (done := await finish_staged_change(self._store, draft.project)) is not None:
                         await self._wait_briefly_for(done)
             return Outcome(draft.reply, outcome.revision)
         for item in outcome.current:
@@ -311,7 +317,7 @@ class Commits:
                     "raise etcd's --quota-backend-bytes",
                 )
 
-    async def _resolve_ambiguous_write(self, intent: Intent, error: AmbiguousWrite) -> Outcome:
+    async def _resolve_ambiguous_write(self, intent: WriteIntent, error: AmbiguousWrite) -> Outcome:
         """Look up the stored response once; without it the write may still be applied."""
         try:
             earlier = await self._find_earlier_outcome(intent)
@@ -325,18 +331,18 @@ class Commits:
             context={"request_id": intent.request_id},
         ) from error
 
-    async def _find_earlier_outcome(self, intent: Intent) -> Outcome | None:
+    async def _find_earlier_outcome(self, intent: WriteIntent) -> Outcome | None:
         """Return the outcome of the same call, if it was carried out before."""
         reading = await self._store.get(request_key(intent.request_id))
         return None if reading.item is None else _earlier_outcome(intent, reading.item)
 
     async def _response_lease(self) -> LeaseId:
-        """Return a lease that outlives `ANSWER_KEPT_S`; many responses share one."""
+        """Return a lease that outlives `RESPONSE_TTL_S`; many responses share one."""
         if self._clock.monotonic_s() < self._lease_ends_s:
             return self._lease
         async with self._lease_lock:
             if self._clock.monotonic_s() >= self._lease_ends_s:
-                ttl_s = ANSWER_KEPT_S + int(_LEASE_REUSE_S) + 60
+                ttl_s = RESPONSE_TTL_S + int(_LEASE_REUSE_S) + 60
                 self._lease = await self._store.grant_lease(ttl_s)
                 self._lease_ends_s = self._clock.monotonic_s() + _LEASE_REUSE_S
         return self._lease
@@ -369,7 +375,7 @@ def _check_scheduler_versions(draft: Draft) -> None:
         FailedPrecondition: There is an older one.
     """
     for peer in draft.after.schedulers.values():
-        if peer.reads < READS:
+        if peer.reads < READ_FORMAT_VERSION:
             raise FailedPrecondition(
                 f"the scheduler at {peer.address} runs dray {peer.version}, which does not "
                 f"support a change of project {draft.project} as large as this; nothing was "
@@ -384,7 +390,7 @@ def _outdated(draft: Draft, conflict: Conflict) -> _Outdated:
     return _Outdated(conflict.revision if is_seen else newest)
 
 
-def _earlier_outcome(intent: Intent, item: Item) -> Outcome:
+def _earlier_outcome(intent: WriteIntent, item: Item) -> Outcome:
     record = decode_as(item, RequestRecord)
     if record.method != intent.method:
         raise AlreadyExists(

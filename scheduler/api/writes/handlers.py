@@ -1,7 +1,7 @@
 """Handles the RPCs that change projects, services, nodes and cluster settings.
 
 All follow one path: the request is parsed and validated; a pure function in `core` drafts a
-transaction from the newest snapshot; `Commits` stores it with its response; the response is sent.
+transaction from the newest snapshot; `Committer` stores it with its response; the response is sent.
 With `dry_run`, the leader's plan for the draft replaces the commit.
 """
 
@@ -29,53 +29,53 @@ from dray.model import (
     Taint,
 )
 from dray.names import ID_BYTES, RequestId, TaskId, id_text
-from dray.scheduler.api.calls import Calls
+from dray.scheduler.api.calls import RpcMiddleware
 from dray.scheduler.api.contents import Contents
-from dray.scheduler.api.context import Answer, Environment, States
+from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_node, services_of
 from dray.scheduler.api.core.outcomes import observed_outcome
 from dray.scheduler.api.core.state import State
 from dray.scheduler.api.reads.preview import Previews
-from dray.scheduler.api.writes.commit import Commits, Intent, Outcome
+from dray.scheduler.api.writes.commit import Committer, Outcome, WriteIntent
 from dray.scheduler.api.writes.core import projects, runs
 from dray.scheduler.api.writes.core.cluster import nodes
 from dray.scheduler.api.writes.core.cluster.cluster_settings import update_cluster
-from dray.scheduler.api.writes.core.draft import Call, Draft
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.project_revert import revert_project
 from dray.scheduler.api.writes.core.promotion import promote_service
+from dray.scheduler.api.writes.core.rules.autoscaled_replicas import scale_notes
 from dray.scheduler.api.writes.core.rules.checks import check_project
-from dray.scheduler.api.writes.core.rules.contents import contents_of
-from dray.scheduler.api.writes.core.rules.scaled import scale_notes
+from dray.scheduler.api.writes.core.rules.contents import plan_contents
 from dray.scheduler.api.writes.core.volume_moves import move_volume
 from dray.scheduler.api.writes.core.volume_recovery import recover_volume, recovery_notes
 from dray.scheduler.api.writes.leader_reports import with_leader_reports
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Orphan, RemoveOrphansResponse, RunOptions
 
-__all__ = ["Writes", "request_id_of"]
+__all__ = ["WriteHandlers", "request_id_of"]
 
 _CONTENTS_ATTEMPTS_MAX: Final = 5
 _INLINE_SERVICES_MAX: Final = 100  # drafted on the event loop, in about 20 ms
 _INLINE_QUOTA_SERVICES_MAX: Final = 10_000  # summed on the event loop, in about 10 ms
 _ACTIONS_MAX: Final = 10_000  # of a reply to a dry run
 _READ_YOUR_WRITE_TIMEOUT_S: Final = 2.0  # wait for the mirror to show a write
-_DraftMaker: TypeAlias = Callable[[Snapshot, Call], Draft]
+_DraftMaker: TypeAlias = Callable[[Snapshot, WriteContext], Draft]
 
 
 class _ContentsChangedError(RevisionConflict):
     """Another write has changed the project's contents since this one was compared with them."""
 
 
-class Writes:
+class WriteHandlers:
     """One scheduler's handlers of the writing RPCs."""
 
     def __init__(
         self,
-        environment: Environment,
-        states: States,
-        commits: Commits,
+        environment: ApiEnvironment,
+        states: StateProvider,
+        commits: Committer,
         previews: Previews,
-        calls: Calls,
+        calls: RpcMiddleware,
     ) -> None:
         """Write through `commits`; plan without writing by `previews`."""
         self._previews = previews
@@ -87,17 +87,19 @@ class Writes:
 
     # --- projects ---
 
-    async def apply_project(self, request: cluster_pb2.ApplyProjectRequest) -> Answer:
+    async def apply_project(self, request: cluster_pb2.ApplyProjectRequest) -> HandlerResult:
         """Apply a project, or preview the result."""
         if not request.HasField("project"):
             raise InvalidRequest("project is missing", context={"field": "project"})
         refuse_unknown_fields(request.project, name="project")
         spec = from_proto(request.project, ProjectSpec, name="project")
-        return await self.apply(request, spec, Intent.of(request_id_of(request.write), request))
+        return await self.apply(
+            request, spec, WriteIntent.of(request_id_of(request.write), request)
+        )
 
     async def apply(
-        self, request: cluster_pb2.ApplyProjectRequest, spec: ProjectSpec, intent: Intent
-    ) -> Answer:
+        self, request: cluster_pb2.ApplyProjectRequest, spec: ProjectSpec, intent: WriteIntent
+    ) -> HandlerResult:
         """Apply the project `spec`, or preview the result.
 
         Args:
@@ -125,13 +127,13 @@ class Writes:
         self,
         request: cluster_pb2.ApplyProjectRequest,
         spec: ProjectSpec,
-        intent: Intent,
+        intent: WriteIntent,
         *,
         is_large: bool,
-    ) -> Answer:
+    ) -> HandlerResult:
         """Store the contents that are new, then the project that refers to them."""
         before = _contents_in(self._environment.mirror.snapshot, spec.name)
-        contents = contents_of(
+        contents = plan_contents(
             spec,
             {login.registry: login.auth for login in request.registry_credentials},
             await self._contents.known(spec),
@@ -139,7 +141,7 @@ class Writes:
             random_bytes=self._environment.random_bytes,
             seal=self._environment.sealer.seal,
         )
-        wanted = projects.Wanted(
+        wanted = projects.ApplyRequest(
             spec,
             contents.refs,
             request.remove_absent_services,
@@ -149,7 +151,7 @@ class Writes:
         )
         stored = {} if request.write.dry_run else await self._contents.store(contents.puts)
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             is_kept = all(
                 key in snapshot.contents or stored_at > snapshot.revision
                 for key, stored_at in stored.items()
@@ -160,22 +162,22 @@ class Writes:
 
         return await self.carry_out(request, draft, intent=intent, is_large=is_large)
 
-    async def remove_project(self, request: cluster_pb2.RemoveProjectRequest) -> Answer:
+    async def remove_project(self, request: cluster_pb2.RemoveProjectRequest) -> HandlerResult:
         """Stop and remove all of a project."""
         state = self._states.current()
         keys = state.keys_of(request.project) if request.project else []
         tasks = sum(
-            not assigned.task.stop for key in keys for assigned in state.index.of_service(key)
+            not assigned.task.stop for key in keys for assigned in state.index.service_logs(key)
         )
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.remove_project(
                 snapshot, request.project, call, remove_volumes=request.remove_volumes, tasks=tasks
             )
 
         return await self.carry_out(request, draft, is_large=self._is_large(request.project))
 
-    async def scale_services(self, request: cluster_pb2.ScaleServicesRequest) -> Answer:
+    async def scale_services(self, request: cluster_pb2.ScaleServicesRequest) -> HandlerResult:
         """Change the number of replicas of services."""
         replicas: dict[str, int] = {}
         for scale in request.scales:
@@ -183,71 +185,71 @@ class Writes:
                 raise InvalidRequest(f"service {scale.service} is named twice")
             replicas[scale.service] = scale.replicas
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.scale_services(snapshot, request.project, replicas, call)
 
         answer = await self.carry_out(request, draft, is_large=len(replicas) > _INLINE_SERVICES_MAX)
         notes = scale_notes(answer.state.snapshot, request.project, replicas)
         return dataclasses.replace(answer, warnings=(*answer.warnings, *notes))
 
-    async def restart_services(self, request: cluster_pb2.RestartServicesRequest) -> Answer:
+    async def restart_services(self, request: cluster_pb2.RestartServicesRequest) -> HandlerResult:
         """Replace all tasks of services by new ones of the same spec."""
         services = tuple(request.services)
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.restart_services(snapshot, request.project, services, call)
 
         return await self.carry_out(request, draft, is_large=self._is_large(request.project))
 
-    async def run_service(self, request: cluster_pb2.RunServiceRequest) -> Answer:
+    async def run_service(self, request: cluster_pb2.RunServiceRequest) -> HandlerResult:
         """Start a run of a job, or a one-off run of a service."""
         options = from_proto(request.options, RunOptions, name="options")
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return runs.run_service(snapshot, request.project, request.service, options, call)
 
         return await self.carry_out(request, draft)
 
-    async def stop_run(self, request: cluster_pb2.StopRunRequest) -> Answer:
+    async def stop_run(self, request: cluster_pb2.StopRunRequest) -> HandlerResult:
         """End a run early."""
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return runs.stop_run(snapshot, request.project, request.run, call)
 
         return await self.carry_out(request, draft)
 
-    async def revert_service(self, request: cluster_pb2.RevertServiceRequest) -> Answer:
+    async def revert_service(self, request: cluster_pb2.RevertServiceRequest) -> HandlerResult:
         """Make a new revision of a service with the content of an older one."""
         number = request.to_revision if request.HasField("to_revision") else None
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.revert_service(snapshot, request.project, request.service, number, call)
 
         return await self.carry_out(request, draft)
 
-    async def revert_project(self, request: cluster_pb2.RevertProjectRequest) -> Answer:
+    async def revert_project(self, request: cluster_pb2.RevertProjectRequest) -> HandlerResult:
         """Undo the last apply of a project."""
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return revert_project(snapshot, request.project, call)
 
         return await self.carry_out(request, draft, is_large=True)  # it may restore any service
 
-    async def promote_service(self, request: cluster_pb2.PromoteServiceRequest) -> Answer:
+    async def promote_service(self, request: cluster_pb2.PromoteServiceRequest) -> HandlerResult:
         """Promote a canary or blue-green update."""
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return promote_service(snapshot, request.project, request.service, call)
 
         return await self.carry_out(request, draft)
 
     # --- nodes and the cluster ---
 
-    async def update_node(self, request: cluster_pb2.UpdateNodeRequest) -> Answer:
+    async def update_node(self, request: cluster_pb2.UpdateNodeRequest) -> HandlerResult:
         """Change a node's labels, taints or availability."""
         change = _node_change(request)
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return nodes.update_node(snapshot, request.node, change, call)
 
         answer = await self.carry_out(request, draft)
@@ -255,15 +257,15 @@ class Writes:
         node = state.node(find_node(state.snapshot, request.node))
         return dataclasses.replace(answer, reply=dataclasses.replace(answer.reply, node=node))
 
-    async def move_volume(self, request: cluster_pb2.MoveVolumeRequest) -> Answer:
+    async def move_volume(self, request: cluster_pb2.MoveVolumeRequest) -> HandlerResult:
         """Record that a volume's data is now on another node."""
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return move_volume(snapshot, request.project, request.volume, request.node, call)
 
         return await self.carry_out(request, draft, is_large=True)  # it looks at all tasks
 
-    async def recover_volume(self, request: cluster_pb2.RecoverVolumeRequest) -> Answer:
+    async def recover_volume(self, request: cluster_pb2.RecoverVolumeRequest) -> HandlerResult:
         """Give up the lost copy of a volume, or choose the current one."""
         memory = self._states.current().memory
         if memory is None:
@@ -273,7 +275,7 @@ class Writes:
             )
         project = request.project
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             nodes = memory.observed.nodes
             return recover_volume(snapshot, nodes, project, request.volume, request.node, call)
 
@@ -281,11 +283,11 @@ class Writes:
         notes = recovery_notes(answer.state.snapshot, memory.observed.nodes, project)
         return dataclasses.replace(answer, warnings=(*answer.warnings, *notes))
 
-    async def remove_node(self, request: cluster_pb2.RemoveNodeRequest) -> Answer:
+    async def remove_node(self, request: cluster_pb2.RemoveNodeRequest) -> HandlerResult:
         """Remove a node permanently."""
         memory = self._states.current().memory
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             node_id = find_node(snapshot, request.node).node_id
             observation = memory.observed.nodes.get(node_id) if memory else None
             condition = observation.condition if observation else NodeCondition.UNKNOWN
@@ -316,7 +318,7 @@ class Writes:
             )  # raises if the removal is refused for another reason
             await remove(name)
 
-    async def remove_orphans(self, request: cluster_pb2.RemoveOrphansRequest) -> Answer:
+    async def remove_orphans(self, request: cluster_pb2.RemoveOrphansRequest) -> HandlerResult:
         """Remove containers that have no assignment. Only the leader can."""
         request_id_of(request.write)
         state = self._states.current()
@@ -335,21 +337,21 @@ class Writes:
             if not request.write.dry_run:
                 ids = tuple(orphan.task_id for orphan in chosen)
                 await self._environment.leadership.remove_orphans(node_id, ids)
-        return Answer(RemoveOrphansResponse(orphans=tuple(ended)), state)
+        return HandlerResult(RemoveOrphansResponse(orphans=tuple(ended)), state)
 
-    async def rotate_gossip_key(self, request: cluster_pb2.RotateGossipKeyRequest) -> Answer:
+    async def rotate_gossip_key(self, request: cluster_pb2.RotateGossipKeyRequest) -> HandlerResult:
         """Replace the primary key of gossip by a new one."""
 
-        def draft(snapshot: Snapshot, _: Call) -> Draft:
+        def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
             return nodes.rotate_gossip_key(snapshot, self._environment.random_bytes)
 
         return await self.carry_out(request, draft)
 
-    async def update_cluster(self, request: cluster_pb2.UpdateClusterRequest) -> Answer:
+    async def update_cluster(self, request: cluster_pb2.UpdateClusterRequest) -> HandlerResult:
         """Change settings of the whole cluster."""
         delay_s = request.failover_delay_s if request.HasField("failover_delay_s") else None
 
-        def draft(snapshot: Snapshot, call: Call) -> Draft:
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return update_cluster(snapshot, call, failover_delay_s=delay_s)
 
         return await self.carry_out(request, draft)
@@ -361,9 +363,9 @@ class Writes:
         request: Any,
         draft_of: _DraftMaker,
         *,
-        intent: Intent | None = None,
+        intent: WriteIntent | None = None,
         is_large: bool = False,
-    ) -> Answer:
+    ) -> HandlerResult:
         """Draft a write, commit it exactly once, and return the result; or preview it.
 
         Args:
@@ -381,20 +383,20 @@ class Writes:
         is_large = is_large or self._is_quota_check_slow(call.by)
         if request.write.dry_run:
             return await self._dry_run(draft, is_large=is_large)
-        intent = intent or Intent.of(call.request_id, request)
+        intent = intent or WriteIntent.of(call.request_id, request)
         return await self._build_result(await self._commits.write(intent, draft, is_large=is_large))
 
-    def _call(self, request: Any, state: State) -> Call:
+    def _call(self, request: Any, state: State) -> WriteContext:
         """Return the context that a write is drafted with."""
         options = request.write
         if_revision = options.if_revision if options.HasField("if_revision") else None
 
         def in_use(key: ServiceKey) -> set[int]:
-            return {assigned.task.service_revision for assigned in state.index.of_service(key)}
+            return {assigned.task.service_revision for assigned in state.index.service_logs(key)}
 
         now_unix_s = self._environment.clock.unix_s()
         by = user_of(request.header.caller)
-        return Call(
+        return WriteContext(
             request_id_of(options),
             now_unix_s,
             if_revision,
@@ -404,7 +406,9 @@ class Writes:
             partial(observed_outcome, state),
         )
 
-    async def _dry_run(self, draft_of: Callable[[Snapshot], Draft], *, is_large: bool) -> Answer:
+    async def _dry_run(
+        self, draft_of: Callable[[Snapshot], Draft], *, is_large: bool
+    ) -> HandlerResult:
         """Return the response of a dry run, with the actions that the leader would take."""
         state = self._states.current()
         draft = (
@@ -415,7 +419,7 @@ class Writes:
         after = dataclasses.replace(state, snapshot=draft.after)
         fields = {field.name for field in dataclasses.fields(draft.reply)}
         if "actions" not in fields:
-            return Answer(draft.reply, after)
+            return HandlerResult(draft.reply, after)
         planned = await self._previews.of(state.memory, draft.after)
         updates: dict[str, Any] = {"actions": planned.actions[:_ACTIONS_MAX]}
         if "unplaced" in fields:
@@ -423,9 +427,9 @@ class Writes:
         warnings = planned.warnings
         if (more := len(planned.actions) - _ACTIONS_MAX) > 0:
             warnings = (f"{more} further tasks would change, which are not listed", *warnings)
-        return Answer(dataclasses.replace(draft.reply, **updates), after, warnings)
+        return HandlerResult(dataclasses.replace(draft.reply, **updates), after, warnings)
 
-    async def _build_result(self, outcome: Outcome) -> Answer:
+    async def _build_result(self, outcome: Outcome) -> HandlerResult:
         """Return the reply of a write that was made now or, with `is_repeated`, before."""
         await self._seen(outcome.revision)
         fields = {field.name for field in dataclasses.fields(outcome.reply)}
@@ -434,7 +438,7 @@ class Writes:
             updates["revision"] = outcome.revision
         if "is_repeated" in fields:
             updates["is_repeated"] = outcome.is_repeated
-        return Answer(dataclasses.replace(outcome.reply, **updates), self._states.current())
+        return HandlerResult(dataclasses.replace(outcome.reply, **updates), self._states.current())
 
     async def _seen(self, revision: StoreRevision) -> None:
         """Wait a moment until this scheduler's mirror shows a write, so that reads after it do."""

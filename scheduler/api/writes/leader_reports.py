@@ -14,8 +14,8 @@ from typing import Any, Final
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
 from dray.errors import DrayError
-from dray.scheduler.api.calls import Calls, project_of
-from dray.scheduler.api.core.interfaces import LeaderMemory
+from dray.scheduler.api.calls import RpcMiddleware, project_of
+from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.state import State
 from dray.scheduler.planning.reconcile import Observed
 from dray.views import ListTasksResponse
@@ -33,13 +33,13 @@ _REVISING: Final = (
 )
 
 
-async def with_leader_reports(calls: Calls, state: State, request: Any) -> State:
+async def with_leader_reports(calls: RpcMiddleware, state: State, request: Any) -> State:
     """Return `state` with the reports of the request's project, if the write needs them."""
     if state.memory is not None or not isinstance(request, _REVISING):
         return state
     project = project_of(request)
     keys = state.keys_of(project) if project else ()
-    if not 0 < sum(len(state.index.of_service(key)) for key in keys) <= TASKS_MAX:
+    if not 0 < sum(len(state.index.service_logs(key)) for key in keys) <= TASKS_MAX:
         return state
     query = cluster_pb2.ListTasksRequest(header=request.header, project=project)
     with contextlib.suppress(DrayError):
@@ -48,5 +48,5 @@ async def with_leader_reports(calls: Calls, state: State, request: Any) -> State
         if response.header.is_observed and not response.next_page_token:
             reports = (task.observed for task in response.tasks if task.observed is not None)
             attempts = {report.task_id: report for report in reports}
-            return replace(state, memory=LeaderMemory(Observed(attempts=attempts)))
+            return replace(state, memory=LeaderState(Observed(attempts=attempts)))
     return state

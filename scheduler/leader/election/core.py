@@ -38,7 +38,8 @@ from dray.scheduler.store.interface import LeaseId
 
 __all__ = [
     "Campaign",
-    "Complain",
+    "CampaignFailed",
+    "CampaignWon",
     "DeathProved",
     "Effect",
     "ElectionMachine",
@@ -51,26 +52,27 @@ __all__ = [
     "LeaseRenewed",
     "NotGranted",
     "NotRenewed",
-    "NotWon",
     "Parameters",
-    "Remember",
+    "PersistEpoch",
     "Renew",
+    "ReportIneligible",
     "Revoke",
     "Revoked",
     "Role",
     "StartTerm",
     "Stopping",
-    "StoreSeen",
+    "StoreObserved",
     "TermEnded",
     "Tick",
-    "Won",
 ]
 
-RETRY_S: Final = 0.5  # after a failed operation on the store, whose client has retries of its own
+RETRY_INTERVAL_S: Final = (
+    0.5  # after a failed operation on the store, whose client has retries of its own
+)
 RENEWALS_PER_TTL: Final = 3  # two may fail before the lease is in danger
-RESTORED: Final = StoreRevision(2**63 - 1)
+RESTORED_REVISION: Final = StoreRevision(2**63 - 1)
 """Marks a position whose store generation went back in time; above every real etcd revision."""
-MARGIN_S: Final = (
+STEP_DOWN_MARGIN_S: Final = (
     0.2  # a leader steps down this long before its lease may expire, for writes in flight
 )
 
@@ -101,7 +103,7 @@ class Tick:
 
 
 @dataclass(frozen=True, slots=True)
-class StoreSeen:
+class StoreObserved:
     """The mirror's state: the leader, the cluster's generation, and the store's revision."""
 
     leader: Leader | None
@@ -145,7 +147,7 @@ class LeaseEnded:
 
 
 @dataclass(frozen=True, slots=True)
-class Won:
+class CampaignWon:
     """The leader key was created, at this revision."""
 
     lease: LeaseId
@@ -154,7 +156,7 @@ class Won:
 
 
 @dataclass(frozen=True, slots=True)
-class NotWon:
+class CampaignFailed:
     """The leader key was not created, or the response was lost; the mirror will show which.
 
     Attributes:
@@ -196,14 +198,14 @@ class Stopping:
 
 Event: TypeAlias = (
     Tick
-    | StoreSeen
+    | StoreObserved
     | LeaseGranted
     | NotGranted
     | LeaseRenewed
     | NotRenewed
     | LeaseEnded
-    | Won
-    | NotWon
+    | CampaignWon
+    | CampaignFailed
     | DeathProved
     | Revoked
     | EpochSeen
@@ -231,7 +233,7 @@ class Renew:
 
 @dataclass(frozen=True, slots=True)
 class Campaign:
-    """Create the leader key if it does not exist; report `Won` or `NotWon`."""
+    """Create the leader key if it does not exist; report `CampaignWon` or `CampaignFailed`."""
 
     lease: LeaseId
     generation: int
@@ -260,20 +262,22 @@ class EndTerm:
 
 
 @dataclass(frozen=True, slots=True)
-class Remember:
+class PersistEpoch:
     """Persist the highest epoch seen, so that it survives a restart."""
 
     epoch: Epoch
 
 
 @dataclass(frozen=True, slots=True)
-class Complain:
+class ReportIneligible:
     """Report why this scheduler may not lead; an empty message clears the report."""
 
     message: str
 
 
-Effect: TypeAlias = Grant | Renew | Campaign | Revoke | StartTerm | EndTerm | Remember | Complain
+Effect: TypeAlias = (
+    Grant | Renew | Campaign | Revoke | StartTerm | EndTerm | PersistEpoch | ReportIneligible
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -304,7 +308,7 @@ class ElectionMachine:
         self._role = Role.FOLLOWING
         self._epoch = NO_EPOCH
         self._lease: _Lease | None = None
-        self._seen: StoreSeen | None = None
+        self._seen: StoreObserved | None = None
         self._dead: dict[StoreRevision, str] = {}
         self._campaign_after = StoreRevision(0)
         self._in_flight: set[type[Effect]] = set()
@@ -344,7 +348,7 @@ class ElectionMachine:
                 times.append(self._retry_at_s)
         else:
             is_leading = self._role is Role.LEADING
-            times.append(self._lease.valid_until_s - (MARGIN_S if is_leading else 0.0))
+            times.append(self._lease.valid_until_s - (STEP_DOWN_MARGIN_S if is_leading else 0.0))
             if Renew not in self._in_flight:
                 times.append(self._lease.renew_at_s)
             if self._may_campaign() and Campaign not in self._in_flight:
@@ -371,7 +375,7 @@ class ElectionMachine:
         match event:
             case Tick():
                 pass
-            case StoreSeen():
+            case StoreObserved():
                 self._seen = event
                 self._note_position(Epoch(event.generation, event.revision), effects)
                 if event.leader is not None:
@@ -380,28 +384,28 @@ class ElectionMachine:
                 self._extend_lease(event)
             case NotGranted():
                 self._in_flight.discard(Grant)
-                self._retry_at_s = now_s + RETRY_S
+                self._retry_at_s = now_s + RETRY_INTERVAL_S
             case NotRenewed():
                 self._in_flight.discard(Renew)
                 if self._lease is not None:
                     lease = self._lease
-                    self._lease = _Lease(lease.lease, lease.valid_until_s, now_s + RETRY_S)
+                    self._lease = _Lease(lease.lease, lease.valid_until_s, now_s + RETRY_INTERVAL_S)
             case LeaseEnded():
                 self._in_flight.discard(Renew)
                 if self._lease is not None and self._lease.lease == event.lease:
                     self._lease = None
-            case Won():
+            case CampaignWon():
                 self._in_flight.discard(Campaign)
                 self._win(event.lease, Epoch(event.generation, event.create_revision), effects)
-            case NotWon():
+            case CampaignFailed():
                 self._in_flight.discard(Campaign)
                 self._campaign_after = max(self._campaign_after, event.revision)
-                self._retry_at_s = now_s + RETRY_S
+                self._retry_at_s = now_s + RETRY_INTERVAL_S
             case DeathProved():
                 self._dead = {event.create_revision: event.reason}
             case Revoked():
                 self._in_flight.discard(Revoke)
-                self._revoke_at_s = now_s + RETRY_S
+                self._revoke_at_s = now_s + RETRY_INTERVAL_S
             case EpochSeen():
                 self._note_epoch(event.epoch, effects)
             case TermEnded():
@@ -414,15 +418,15 @@ class ElectionMachine:
 
     def _note_position(self, position: Epoch, effects: list[Effect]) -> None:
         """Record the store's position, and mark it permanently if it went back."""
-        if position < self._position and self._position.create_revision != RESTORED:
-            self._position = Epoch(self._position.generation, RESTORED)
-            effects.append(Remember(self._highest))
+        if position < self._position and self._position.create_revision != RESTORED_REVISION:
+            self._position = Epoch(self._position.generation, RESTORED_REVISION)
+            effects.append(PersistEpoch(self._highest))
         self._position = max(self._position, position)
 
     def _note_epoch(self, epoch: Epoch, effects: list[Effect]) -> None:
         if epoch > self._highest:
             self._highest = epoch
-            effects.append(Remember(epoch))
+            effects.append(PersistEpoch(epoch))
 
     def _extend_lease(self, event: LeaseGranted | LeaseRenewed) -> None:
         """Record until when the lease is certainly valid. A late response never shortens that."""
@@ -460,7 +464,7 @@ class ElectionMachine:
             return "the scheduler stops"
         if self._lease is None:
             return "the lease has ended"
-        if now_s >= self._lease.valid_until_s - MARGIN_S:
+        if now_s >= self._lease.valid_until_s - STEP_DOWN_MARGIN_S:
             return "the lease could not be renewed"
         if self._highest > self._epoch:
             return "a higher epoch was seen"
@@ -507,7 +511,7 @@ class ElectionMachine:
         complaint = self._ineligibility_reason(seen)
         if complaint != self._complaint:
             self._complaint = complaint
-            effects.append(Complain(complaint))
+            effects.append(ReportIneligible(complaint))
         if self._may_campaign() and lease is not None and now_s >= self._retry_at_s:
             self._ask(Campaign(lease.lease, seen.generation), effects)
 
@@ -543,7 +547,7 @@ class ElectionMachine:
             and not self._ineligibility_reason(seen)
         )
 
-    def _ineligibility_reason(self, seen: StoreSeen) -> str:
+    def _ineligibility_reason(self, seen: StoreObserved) -> str:
         """Return why this scheduler may not lead with the present store, or "".
 
         The epoch that it would lead with is above (generation, revision of the store).
@@ -551,7 +555,7 @@ class ElectionMachine:
         peak = max(self._highest, self._position)
         if peak <= Epoch(seen.generation, seen.revision):
             return ""
-        if peak.create_revision == RESTORED:
+        if peak.create_revision == RESTORED_REVISION:
             return (
                 f"the store of generation {peak.generation} went back to an earlier revision: it "
                 "was restored from a backup, or is another one"

@@ -20,7 +20,8 @@ from dray.model import NO_EPOCH, Epoch, StoreRevision
 from dray.names import NodeId, SchedulerId
 from dray.scheduler.leader.election.core import (
     Campaign,
-    Complain,
+    CampaignFailed,
+    CampaignWon,
     DeathProved,
     Effect,
     ElectionMachine,
@@ -33,23 +34,22 @@ from dray.scheduler.leader.election.core import (
     LeaseRenewed,
     NotGranted,
     NotRenewed,
-    NotWon,
     Parameters,
-    Remember,
+    PersistEpoch,
     Renew,
+    ReportIneligible,
     Revoke,
     Revoked,
     Role,
     StartTerm,
     Stopping,
-    StoreSeen,
+    StoreObserved,
     TermEnded,
     Tick,
-    Won,
 )
 from dray.scheduler.leader.election.lease_keeper import LeaseKeeper
 from dray.scheduler.leader.election.state_file import StateFile
-from dray.scheduler.store.core.codec import READS, encode
+from dray.scheduler.store.core.codec import READ_FORMAT_VERSION, encode
 from dray.scheduler.store.core.keys import CLUSTER, LEADER, scheduler_key
 from dray.scheduler.store.core.records import LeaderRecord, SchedulerRecord
 from dray.scheduler.store.interface import (
@@ -65,13 +65,13 @@ from dray.scheduler.store.interface import (
 )
 from dray.scheduler.store.mirror import Mirror
 
-__all__ = ["Candidate", "Election", "Lead", "LeaderTerm"]
+__all__ = ["Candidate", "Election", "LeaderTerm", "LeaderWork"]
 
 EVENTS_MAX: Final = (
     1_000  # unhandled events; further external reports are dropped, and repeated later
 )
-POSITION_EVERY_S: Final = 30.0  # how often the last seen revision of the store is saved
-GIVE_BACK_S: Final = 1.5  # for revoking the lease at shutdown; it expires otherwise
+POSITION_SAVE_INTERVAL_S: Final = 30.0  # how often the last seen revision of the store is saved
+REVOKE_TIMEOUT_S: Final = 1.5  # for revoking the lease at shutdown; it expires otherwise
 RESTORE_HINT: Final = (
     "if etcd was restored from a backup, run `dray init --restored --etcd URL` once; else name the "
     "right etcd"
@@ -112,7 +112,7 @@ class LeaderTerm:
     valid_until_s: Callable[[], float]
 
 
-Lead: TypeAlias = Callable[[LeaderTerm], Awaitable[None]]
+LeaderWork: TypeAlias = Callable[[LeaderTerm], Awaitable[None]]
 
 
 class Election:
@@ -177,7 +177,7 @@ class Election:
         if self._events.qsize() < EVENTS_MAX:
             self._events.put_nowait(event)
 
-    async def run(self, lead: Lead) -> None:
+    async def run(self, lead: LeaderWork) -> None:
         """Campaign, and lead when elected, until cancelled.
 
         Args:
@@ -202,7 +202,7 @@ class Election:
         memory = self._state_file
         return ElectionMachine(self._parameters, highest=memory.highest, position=memory.position)
 
-    async def _drive(self, group: asyncio.TaskGroup, lead: Lead) -> None:
+    async def _drive(self, group: asyncio.TaskGroup, lead: LeaderWork) -> None:
         event: Event = Tick()
         while True:
             # After the loop was blocked, the machine must know of the keeper's renewals first.
@@ -229,7 +229,7 @@ class Election:
         except TimeoutError:
             return Tick()
 
-    async def _perform(self, effect: Effect, group: asyncio.TaskGroup, lead: Lead) -> None:
+    async def _perform(self, effect: Effect, group: asyncio.TaskGroup, lead: LeaderWork) -> None:
         match effect:
             case Grant(ttl_s):
                 group.create_task(self._grant(ttl_s), name="grant lease")
@@ -248,14 +248,14 @@ class Election:
                 self._log.warning("no longer leading", reason=reason)
                 if self._leading is not None:
                     self._leading.cancel()
-            case Remember(epoch):
+            case PersistEpoch(epoch):
                 await self._persist_state(epoch)
-            case Complain(message):
+            case ReportIneligible(message):
                 self._log_eligibility(message)
             case _:
                 assert_never(effect)
 
-    async def _lead(self, lead: Lead, epoch: Epoch) -> None:
+    async def _lead(self, lead: LeaderWork, epoch: Epoch) -> None:
         """Run the work of a leader for one term."""
         machine = self._machine
         term = LeaderTerm(
@@ -285,13 +285,13 @@ class Election:
             snapshot = await self._mirror.wait_changed(revision)
             revision = snapshot.revision
             self._events.put_nowait(
-                StoreSeen(snapshot.leader, snapshot.cluster.generation, revision)
+                StoreObserved(snapshot.leader, snapshot.cluster.generation, revision)
             )
 
     async def _save_position_periodically(self) -> None:
         """Save the last seen revision of the store regularly."""
         while True:
-            await self._clock.sleep(POSITION_EVERY_S)
+            await self._clock.sleep(POSITION_SAVE_INTERVAL_S)
             await self._persist_state()
 
     async def _persist_state(self, epoch: Epoch = NO_EPOCH) -> None:
@@ -325,7 +325,12 @@ class Election:
     async def _announce(self, lease: LeaseId) -> None:
         me = self._candidate
         record = SchedulerRecord(
-            me.scheduler_id, str(me.address), me.version, me.node_id, self._clock.unix_s(), READS
+            me.scheduler_id,
+            str(me.address),
+            me.version,
+            me.node_id,
+            self._clock.unix_s(),
+            READ_FORMAT_VERSION,
         )
         put = Put(scheduler_key(me.scheduler_id), encode(record), lease)
         await self._store.commit(Txn((), (put,)))
@@ -345,7 +350,7 @@ class Election:
 
     async def _campaign(self, lease: LeaseId, generation: int) -> None:
         """Create the leader key, if there is none and the mirror's cluster record is current."""
-        event: Event = NotWon(StoreRevision(0))
+        event: Event = CampaignFailed(StoreRevision(0))
         before = self._mirror.revision
         try:
             outcome = await self._store.commit(self._campaign_txn(lease, generation))
@@ -356,9 +361,9 @@ class Election:
         else:
             match outcome:
                 case Committed(revision):
-                    event = Won(lease, generation, revision)
+                    event = CampaignWon(lease, generation, revision)
                 case Conflict(revision):
-                    event = NotWon(revision)
+                    event = CampaignFailed(revision)
             self._mirror.saw_revision(outcome.revision, before)
         self._events.put_nowait(event)
 
@@ -400,7 +405,7 @@ class Election:
         for effect in effects:
             if isinstance(effect, Revoke):
                 try:
-                    async with asyncio.timeout(GIVE_BACK_S):
+                    async with asyncio.timeout(REVOKE_TIMEOUT_S):
                         await self._store.revoke_lease(effect.lease)
                 except (DrayError, TimeoutError) as error:
                     self._log.warning("lease not revoked", error=str(error))

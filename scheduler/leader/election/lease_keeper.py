@@ -5,8 +5,8 @@ users. When a very large response or a garbage collection blocks that loop, this
 missed renewal and sends it. The thread has its own event loop and store client, and shares only the
 GIL with the scheduler.
 
-A hung scheduler must not lead forever: after `HANGING_S` without a heartbeat from the election, the
-lease is left to expire.
+A hung scheduler must not lead forever: after `HEARTBEAT_TIMEOUT_S` without a heartbeat from the
+election, the lease is left to expire.
 """
 
 from __future__ import annotations
@@ -25,11 +25,13 @@ from dray.log import Logger
 from dray.scheduler.leader.election.core import LeaseRenewed
 from dray.scheduler.store.interface import LeaseId, LeaseLost
 
-__all__ = ["HANGING_S", "LeaseKeeper", "Renewer"]
+__all__ = ["HEARTBEAT_TIMEOUT_S", "LeaseKeeper", "Renewer"]
 
-HANGING_S: Final = 20.0  # without a heartbeat; far longer than the event loop is ever blocked
-LATE_SHARE: Final = 0.4  # a healthy election has renewed the lease by then
-LOOKS_PER_TTL: Final = 20  # while the lease may be late, or there is none
+HEARTBEAT_TIMEOUT_S: Final = (
+    20.0  # without a heartbeat; far longer than the event loop is ever blocked
+)
+LATE_TTL_FRACTION: Final = 0.4  # a healthy election has renewed the lease by then
+POLLS_PER_TTL: Final = 20  # while the lease may be late, or there is none
 
 
 class Renewer(Protocol):
@@ -121,8 +123,14 @@ class LeaseKeeper:
                 await asyncio.wait({pausing, ending}, return_when=asyncio.FIRST_COMPLETED)
                 pausing.cancel()
                 held, now_s = self._held, self._clock.monotonic_s()
-                is_late = held is not None and now_s - held.sent_at_s > self._ttl_s * LATE_SHARE
-                if held is not None and is_late and now_s - self._heartbeat_at_s < HANGING_S:
+                is_late = (
+                    held is not None and now_s - held.sent_at_s > self._ttl_s * LATE_TTL_FRACTION
+                )
+                if (
+                    held is not None
+                    and is_late
+                    and now_s - self._heartbeat_at_s < HEARTBEAT_TIMEOUT_S
+                ):
                     renewer = renewer or self._renewer()
                     await self._renew(renewer, held, now_s)
         finally:
@@ -131,10 +139,10 @@ class LeaseKeeper:
 
     def _next_poll_delay_s(self) -> float:
         """Return the time until the lease that is held now is late, if nobody renews it."""
-        interval_s, held = self._ttl_s / LOOKS_PER_TTL, self._held
+        interval_s, held = self._ttl_s / POLLS_PER_TTL, self._held
         if held is None:
             return interval_s
-        late_at_s = held.sent_at_s + self._ttl_s * LATE_SHARE
+        late_at_s = held.sent_at_s + self._ttl_s * LATE_TTL_FRACTION
         return interval_s + max(0.0, late_at_s - self._clock.monotonic_s())
 
     async def _renew(self, renewer: Renewer, held: _HeldLease, now_s: float) -> None:

@@ -23,10 +23,10 @@ from dray.scheduler.store.mirror import Mirror
 __all__ = ["REFUSED_REASON", "watch_leader"]
 
 REFUSED_REASON: Final = "its address refuses connections"
-CONNECT_S: Final = 2.0
+CONNECT_TIMEOUT_S: Final = 2.0
 REFUSALS_MIN: Final = 2  # in a row
-PAUSE_S: Final = 0.1  # between connections
-UNPROVED_PAUSE_S: Final = 1.0  # after an attempt that proved nothing
+RECONNECT_DELAY_S: Final = 0.1  # between connections
+INCONCLUSIVE_DELAY_S: Final = 1.0  # after an attempt that proved nothing
 _READ_BYTES: Final = 4_096
 
 
@@ -78,7 +78,7 @@ async def _probe(
     while True:
         if await _is_dead(leader.record.address, clock):
             prove_death(leader.create_revision, REFUSED_REASON)
-            await clock.sleep(UNPROVED_PAUSE_S)
+            await clock.sleep(INCONCLUSIVE_DELAY_S)
 
 
 async def _is_dead(address: str, clock: Clock) -> bool:
@@ -86,7 +86,7 @@ async def _is_dead(address: str, clock: Clock) -> bool:
     try:
         endpoint = parse_host_port(address)
     except InvalidRequest:
-        await clock.sleep(UNPROVED_PAUSE_S)
+        await clock.sleep(INCONCLUSIVE_DELAY_S)
         return False
     refusals = 0
     while refusals < REFUSALS_MIN:
@@ -95,19 +95,19 @@ async def _is_dead(address: str, clock: Clock) -> bool:
         except ConnectionRefusedError:
             refusals += 1
         except (OSError, TimeoutError):
-            await clock.sleep(UNPROVED_PAUSE_S)
+            await clock.sleep(INCONCLUSIVE_DELAY_S)
             return False
         else:
             refusals = 0
-            await clock.sleep(PAUSE_S)
+            await clock.sleep(RECONNECT_DELAY_S)
             return False
-        await clock.sleep(PAUSE_S)
+        await clock.sleep(RECONNECT_DELAY_S)
     return True
 
 
 async def _stay_connected(endpoint: HostPort) -> None:
     """Connect, and return when the other side has ended the connection."""
-    async with asyncio.timeout(CONNECT_S):
+    async with asyncio.timeout(CONNECT_TIMEOUT_S):
         reader, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
     try:
         with contextlib.suppress(ConnectionError):

@@ -2,8 +2,8 @@
 
 A node's Hello carries the result of its probes of the last leader's host. A refused connection
 proves only that the node daemon there is gone. If as many nodes as a down verdict needs
-(`SILENT_NEEDED`) get no response at about the same time, the host is down, and its scheduler with
-it. A wrong conclusion costs an election.
+(`SILENT_WITNESSES_NEEDED`) get no response at about the same time, the host is down, and its
+scheduler with it. A wrong conclusion costs an election.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from dray.clock import Clock
 from dray.model import NO_EPOCH, Epoch, ReachKind, StoreRevision, WitnessEvidence
 from dray.names import NodeId
 from dray.scheduler.leader.election.driver import Election
-from dray.scheduler.nodes.core.conditions import SILENT_NEEDED
+from dray.scheduler.nodes.core.conditions import SILENT_WITNESSES_NEEDED
 from dray.scheduler.store.mirror import Mirror
 
 __all__ = ["WITNESSES_MIN", "LeaderWitnesses"]
 
 WITNESSES_MIN: Final = 2  # a single one may be cut off itself
-TOGETHER_S: Final = 10.0  # reports in this window count together; nodes repeat theirs sooner
+REPORT_WINDOW_S: Final = 10.0  # reports in this window count together; nodes repeat theirs sooner
 
 
 class LeaderWitnesses:
@@ -55,7 +55,7 @@ class LeaderWitnesses:
         self._silent_to.pop(evidence.reporter, None)
         if evidence.reach is ReachKind.SILENT and not evidence.cut_off:
             self._silent_to[evidence.reporter] = now_s
-        count = sum(now_s - at_s < TOGETHER_S for at_s in self._silent_to.values())
+        count = sum(now_s - at_s < REPORT_WINDOW_S for at_s in self._silent_to.values())
         if count >= self._witnesses_needed():
             reason = f"its host is silent to {count} nodes"
             self._election.prove_death(StoreRevision(epoch.create_revision), reason)
@@ -65,4 +65,4 @@ class LeaderWitnesses:
         snapshot = self._mirror.snapshot
         down = sum(verdict.down_since_unix_s > 0 for verdict in snapshot.node_verdicts.values())
         others = len(snapshot.nodes) - down - 1  # without the leader's host
-        return max(WITNESSES_MIN, min(SILENT_NEEDED, others))
+        return max(WITNESSES_MIN, min(SILENT_WITNESSES_NEEDED, others))

@@ -1,12 +1,12 @@
 """Decides whether a node may connect, and finds or creates its node record. Pure.
 
-`foreign` and `refusal` validate the node's Hello. `registration` finds its record, or builds the
-transaction that registers it. The id, the name and a free subnet are each created only if absent,
-so that two schedulers never allocate the same one. After a conflict the caller retries with a newer
-snapshot.
+`check_cluster_id` and `check_hello` validate the node's Hello. `find_or_register` finds its record,
+or builds the transaction that registers it. The id, the name and a free subnet are each created
+only if absent, so that two schedulers never allocate the same one. After a conflict the caller
+retries with a newer snapshot.
 
-A cluster with a CA registers nodes when they join with a token (`new_entry`), and rejects any
-unregistered node even if its certificate is valid. Only the node that bootstrapped the cluster
+A cluster with a CA registers nodes when they join with a token (`register_new_node`), and rejects
+any unregistered node even if its certificate is valid. Only the node that bootstrapped the cluster
 registers through its Hello, as in clusters without a CA.
 """
 
@@ -34,7 +34,13 @@ from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
 
-__all__ = ["Registration", "foreign", "new_entry", "refusal", "registration"]
+__all__ = [
+    "Registration",
+    "check_cluster_id",
+    "check_hello",
+    "find_or_register",
+    "register_new_node",
+]
 
 _OPERATOR_RETRY_S: Final = 30.0  # retry delay of a node that waits for an operator
 _JOIN_RETRY_S: Final = 5.0  # retry delay after a join that this scheduler may not have seen yet
@@ -56,7 +62,7 @@ class Registration:
     subnet: int | None = None
 
 
-def foreign(hello: Hello, cluster_id: str, cluster: ClusterRecord) -> Refused | None:
+def check_cluster_id(hello: Hello, cluster_id: str, cluster: ClusterRecord) -> Refused | None:
     """Return a refusal if the node belongs to another cluster, else None.
 
     This is checked first, because epochs of different clusters are not comparable.
@@ -71,7 +77,7 @@ def foreign(hello: Hello, cluster_id: str, cluster: ClusterRecord) -> Refused | 
     )
 
 
-def refusal(hello: Hello, cluster: ClusterRecord, epoch: Epoch, version: str) -> Refused | None:
+def check_hello(hello: Hello, cluster: ClusterRecord, epoch: Epoch, version: str) -> Refused | None:
     """Return why a node of this cluster may not connect, judged by its Hello; None: it may.
 
     Args:
@@ -105,7 +111,7 @@ def refusal(hello: Hello, cluster: ClusterRecord, epoch: Epoch, version: str) ->
     return None
 
 
-def registration(
+def find_or_register(
     hello: Hello,
     snapshot: Snapshot,
     now_unix_s: float,
@@ -119,7 +125,7 @@ def registration(
     Labels from the node's command line are added if the record has no value for them.
 
     Args:
-        hello: The node's Hello, which `refusal` has accepted.
+        hello: The node's Hello, which `check_hello` has accepted.
         snapshot: The stored cluster state.
         now_unix_s: Wall clock.
         taken: Subnet numbers reserved by registrations in progress. Without them, nodes that join
@@ -162,10 +168,12 @@ def registration(
             "`dray join ADDRESS --token …`",
             _JOIN_RETRY_S,
         )
-    return new_entry(snapshot, info.node_id, info.name, now_unix_s, labels=info.labels, taken=taken)
+    return register_new_node(
+        snapshot, info.node_id, info.name, now_unix_s, labels=info.labels, taken=taken
+    )
 
 
-def new_entry(
+def register_new_node(
     snapshot: Snapshot,
     node_id: NodeId,
     name: str,

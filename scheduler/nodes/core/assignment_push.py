@@ -27,15 +27,15 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.node_messages import AssignmentPush
-from dray.scheduler.planning.reconcile.data.volumes import is_local, name_in
+from dray.scheduler.planning.reconcile.data.volumes import is_local, volume_name_for_slot
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.templates.swarm import Reach, has_placeholders, reach
+from dray.templates.swarm import ValueScope, has_placeholders, value_scope
 
-__all__ = ["assignment_push"]
+__all__ = ["build_assignment_push"]
 
 
-def assignment_push(snapshot: Snapshot, node_id: NodeId) -> AssignmentPush | None:
+def build_assignment_push(snapshot: Snapshot, node_id: NodeId) -> AssignmentPush | None:
     """Return a node's complete assignment; None: it was never assigned anything."""
     assignment = snapshot.assignments.get(node_id)
     if assignment is None:
@@ -97,7 +97,11 @@ def _project_parts(
     for volume in volumes:
         if volume.external:
             continue
-        if volume.key in global_sources or not is_local(volume) or reach(volume.name) is Reach.TASK:
+        if (
+            volume.key in global_sources
+            or not is_local(volume)
+            or value_scope(volume.name) is ValueScope.TASK
+        ):
             creatable.add(volume.name)
         else:
             names = _volume_names(volume, assignment, records)
@@ -150,7 +154,7 @@ def _volume_names(
         if volume.key in _volume_sources((record,))
     }
     return {
-        name_in(volume.name, key, specs[key], task.slot.slot)
+        volume_name_for_slot(volume.name, key, specs[key], task.slot.slot)
         for task in assignment.tasks
         if (key := task.slot.service_key) in specs
     }

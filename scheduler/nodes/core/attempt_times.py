@@ -14,12 +14,12 @@ from typing import Final
 from dray.model import AttemptReport, AttemptState
 from dray.names import TaskId
 
-__all__ = ["by_own_clock", "shift_time", "shift_times"]
+__all__ = ["shift_time", "shift_times", "to_leader_clock"]
 
 _EMPTY_REPORT: Final = AttemptReport(TaskId(""), 0, AttemptState.PENDING)
 
 
-def by_own_clock(
+def to_leader_clock(
     said: AttemptReport, last: AttemptReport | None, sent_unix_s: float, now_unix_s: float
 ) -> AttemptReport:
     """Return a report with its times on the leader's wall clock.

@@ -31,17 +31,17 @@ from dray.names import NodeId
 
 __all__ = [
     "ABSENT_AFTER_S",
-    "AGENT_DOWN_S",
-    "HOLD_S",
+    "AGENT_DOWN_TIMEOUT_S",
+    "FEW_REPORTERS_HOLD_S",
     "ISOLATED_AFTER_S",
     "LOSSY_HOLD_S",
     "MASS_LOSS_HOLD_S",
-    "REBOOT_S",
-    "SILENT_NEEDED",
-    "STALLED_S",
+    "REBOOT_TIMEOUT_S",
+    "SILENT_WITNESSES_NEEDED",
+    "STALLED_TIMEOUT_S",
     "WITNESSES_NEEDED",
     "Evidence",
-    "Finding",
+    "ProbeFinding",
     "Stream",
     "StreamKind",
     "find_mass_loss",
@@ -52,18 +52,18 @@ WITNESSES_NEEDED: Final = 2  # or all reporters, if there are fewer
 # Witnesses needed for a node that does not respond at all. All witnesses of a dead node notice at
 # about the same time. With 25% packet loss in a five-node cluster, a live node looks silent to two
 # witnesses 34 times an hour, and never to three.
-SILENT_NEEDED: Final = 3
+SILENT_WITNESSES_NEEDED: Final = 3
 # After a false alarm, the verdict waits this long for each witness that a small cluster lacks.
 LOSSY_HOLD_S: Final = 3.0
 ISOLATED_AFTER_S: Final = 10.0
-STALLED_S: Final = 20.0  # then it is down
-AGENT_DOWN_S: Final = 30.0  # then it is down; an upgrade of the daemon takes less
-HOLD_S: Final = 15.0  # with few reporters: it may be the leader that is cut off
+STALLED_TIMEOUT_S: Final = 20.0  # then it is down
+AGENT_DOWN_TIMEOUT_S: Final = 30.0  # then it is down; an upgrade of the daemon takes less
+FEW_REPORTERS_HOLD_S: Final = 15.0  # with few reporters: it may be the leader that is cut off
 MASS_LOSS_HOLD_S: Final = 30.0  # delay of the verdict on nodes that fell silent together
-MASS_LOSS_WITHIN_S: Final = 10.0  # nodes that fall silent in this window count together
+MASS_LOSS_WINDOW_S: Final = 10.0  # nodes that fall silent in this window count together
 MASS_LOSS_NODES: Final = 10  # or a third of the cluster if that is fewer, but at least two
 ABSENT_AFTER_S: Final = 60.0
-REBOOT_S: Final = 120.0  # for a node that announced a reboot; then its tasks are replaced
+REBOOT_TIMEOUT_S: Final = 120.0  # for a node that announced a reboot; then its tasks are replaced
 
 
 class StreamKind(enum.Enum):
@@ -89,7 +89,7 @@ class Stream:
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class ProbeFinding:
     """What one reporter's probes of the node found, and since when by the leader's clock.
 
     Attributes:
@@ -128,7 +128,7 @@ class Evidence:
     """
 
     reporters: int
-    findings: tuple[Finding, ...] = ()
+    findings: tuple[ProbeFinding, ...] = ()
     may_judge: bool = True
     few_since_s: float | None = None
     half_since_s: float | None = None
@@ -150,8 +150,8 @@ def find_mass_loss(
     times = sorted(silent_since_s.values())
 
     def count_near(at_s: float) -> int:
-        first = bisect_left(times, at_s - MASS_LOSS_WITHIN_S)
-        return bisect_right(times, at_s + MASS_LOSS_WITHIN_S) - first
+        first = bisect_left(times, at_s - MASS_LOSS_WINDOW_S)
+        return bisect_right(times, at_s + MASS_LOSS_WINDOW_S) - first
 
     return frozenset(
         node_id
@@ -175,7 +175,7 @@ def node_condition(stream: Stream, evidence: Evidence, now_s: float) -> NodeCond
     if stream.kind is StreamKind.LEFT:
         return NodeCondition.DOWN
     if stream.kind is StreamKind.REBOOTING:
-        if now_s - stream.since_s < REBOOT_S:
+        if now_s - stream.since_s < REBOOT_TIMEOUT_S:
             return NodeCondition.AGENT_DOWN
         stream = Stream(StreamKind.LOST, stream.since_s)
     if not evidence.may_judge or evidence.reporters == 0 or _may_leader_be_cut_off(evidence, now_s):
@@ -184,10 +184,10 @@ def node_condition(stream: Stream, evidence: Evidence, now_s: float) -> NodeCond
     if ReachKind.ANSWERED in reaches:
         return NodeCondition.UNREACHABLE
     if ReachKind.ACCEPTED in reaches:
-        is_over = _has_timed_out(stream, evidence, ReachKind.ACCEPTED, STALLED_S, now_s)
+        is_over = _has_timed_out(stream, evidence, ReachKind.ACCEPTED, STALLED_TIMEOUT_S, now_s)
         return NodeCondition.DOWN if is_over else NodeCondition.STALLED
     if ReachKind.REFUSED in reaches:
-        is_over = _has_timed_out(stream, evidence, ReachKind.REFUSED, AGENT_DOWN_S, now_s)
+        is_over = _has_timed_out(stream, evidence, ReachKind.REFUSED, AGENT_DOWN_TIMEOUT_S, now_s)
         return NodeCondition.DOWN if is_over else NodeCondition.AGENT_DOWN
     if evidence.is_one_of_many:
         return NodeCondition.UNKNOWN
@@ -207,7 +207,7 @@ def _is_isolated(evidence: Evidence, now_s: float) -> bool:
 
 def _may_leader_be_cut_off(evidence: Evidence, now_s: float) -> bool:
     """Return whether it may be the leader that is cut off."""
-    return evidence.few_since_s is not None and now_s - evidence.few_since_s < HOLD_S
+    return evidence.few_since_s is not None and now_s - evidence.few_since_s < FEW_REPORTERS_HOLD_S
 
 
 def _has_timed_out(
@@ -227,9 +227,11 @@ def _has_timed_out(
 def _judge_silence(stream: Stream, evidence: Evidence, now_s: float) -> NodeCondition:
     """Judge silence: it takes enough witnesses, and one that has heard from the node before."""
     has_met = any(finding.has_met for finding in evidence.findings)
-    is_enough = len(evidence.findings) >= min(SILENT_NEEDED, evidence.reporters)
+    is_enough = len(evidence.findings) >= min(SILENT_WITNESSES_NEEDED, evidence.reporters)
     if evidence.is_lossy:
-        is_enough &= now_s - stream.since_s >= LOSSY_HOLD_S * (SILENT_NEEDED - evidence.reporters)
+        is_enough &= now_s - stream.since_s >= LOSSY_HOLD_S * (
+            SILENT_WITNESSES_NEEDED - evidence.reporters
+        )
     if is_enough and (has_met or stream.kind is StreamKind.LOST):
         return NodeCondition.DOWN
     is_unseen = stream.kind is StreamKind.NONE and not has_met
@@ -239,9 +241,9 @@ def _judge_silence(stream: Stream, evidence: Evidence, now_s: float) -> NodeCond
     return NodeCondition.DOWN if is_unseen and has_waited else NodeCondition.UNKNOWN
 
 
-def _failed_probes(findings: Iterable[Finding]) -> Iterable[Finding]:
+def _failed_probes(findings: Iterable[ProbeFinding]) -> Iterable[ProbeFinding]:
     return (finding for finding in findings if finding.reach is not ReachKind.ANSWERED)
 
 
-def _count_since(findings: Iterable[Finding], latest_s: float) -> int:
+def _count_since(findings: Iterable[ProbeFinding], latest_s: float) -> int:
     return sum(finding.since_s <= latest_s for finding in findings)

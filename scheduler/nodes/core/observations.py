@@ -47,12 +47,12 @@ from dray.node_messages import (
     UsageReport,
     VolumeReport,
 )
-from dray.scheduler.nodes.core.attempt_times import by_own_clock, shift_time, shift_times
+from dray.scheduler.nodes.core.attempt_times import shift_time, shift_times, to_leader_clock
 from dray.scheduler.nodes.core.conditions import (
-    SILENT_NEEDED,
+    SILENT_WITNESSES_NEEDED,
     WITNESSES_NEEDED,
     Evidence,
-    Finding,
+    ProbeFinding,
     Stream,
     StreamKind,
     find_mass_loss,
@@ -60,31 +60,33 @@ from dray.scheduler.nodes.core.conditions import (
 )
 from dray.scheduler.nodes.core.traffic import Traffic
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, Observed
-from dray.scheduler.planning.reconcile.inputs.situation import SINGLETON_MARGIN_S
+from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_MARGIN_S
 from dray.sharded_map import ShardedMap
 from dray.views import Orphan
 
 __all__ = [
-    "EARLIER_MAX",
-    "JUDGE_COMPLETE_S",
-    "JUDGE_EARLIEST_S",
-    "JUDGE_LATEST_S",
-    "LATELY_S",
-    "LOSSY_S",
+    "EARLIER_ATTEMPTS_MAX",
+    "LOSSY_PERIOD_S",
+    "RECENTLY_READY_S",
+    "WARMUP_ALL_CONNECTED_S",
+    "WARMUP_HALF_CONNECTED_S",
+    "WARMUP_MAX_S",
     "ConditionChange",
     "Observations",
 ]
 
-JUDGE_COMPLETE_S: Final = 0.5  # earliest verdict of a new leader, if all nodes are accounted for
-JUDGE_EARLIEST_S: Final = 3.0  # if half of the nodes are connected
-JUDGE_LATEST_S: Final = 15.0
-ASKS_WITHIN_S: Final = 3.0  # a node with singletons renews their leases every second
-AWAY_S: Final = 3.0  # a node whose stream merely broke reconnects by then
-CLONE_KEPT_S: Final = 90.0  # a refused clone reconnects within 30 s
-EARLIER_MAX: Final = 9  # earlier attempts of one task that are kept beside its newest
-UNHEARD_MAX: Final = 16  # with more silent nodes than this, none is reported early
-LATELY_S: Final = 60.0  # how long a node counts as recently ready
-LOSSY_S: Final = 300.0  # after a false alarm, the network counts as lossy for this long
+WARMUP_ALL_CONNECTED_S: Final = (
+    0.5  # earliest verdict of a new leader, if all nodes are accounted for
+)
+WARMUP_HALF_CONNECTED_S: Final = 3.0  # if half of the nodes are connected
+WARMUP_MAX_S: Final = 15.0
+LEASE_REQUEST_TIMEOUT_S: Final = 3.0  # a node with singletons renews their leases every second
+RECONNECT_GRACE_S: Final = 3.0  # a node whose stream merely broke reconnects by then
+CLONE_FAULT_TTL_S: Final = 90.0  # a refused clone reconnects within 30 s
+EARLIER_ATTEMPTS_MAX: Final = 9  # earlier attempts of one task that are kept beside its newest
+SILENT_NODES_MAX: Final = 16  # with more silent nodes than this, none is reported early
+RECENTLY_READY_S: Final = 60.0  # how long a node counts as recently ready
+LOSSY_PERIOD_S: Final = 300.0  # after a false alarm, the network counts as lossy for this long
 _LOST_STREAM_KINDS: Final = frozenset({StreamKind.LOST, StreamKind.REBOOTING, StreamKind.NONE})
 _NO_GOODBYE: Final = Goodbye(GoodbyeKind.RESTART)  # the same as no goodbye: only evidence counts
 _STREAM_KIND_AFTER_GOODBYE: Final = {
@@ -191,7 +193,7 @@ class Observations:
         self._attempts: ShardedMap[TaskId, AttemptReport] = ShardedMap()
         self._usage: ShardedMap[TaskId, TaskUsage] = ShardedMap()
         self._earlier: dict[TaskId, tuple[AttemptReport, ...]] = {}
-        self._findings: dict[NodeId, dict[NodeId, Finding]] = {}
+        self._findings: dict[NodeId, dict[NodeId, ProbeFinding]] = {}
         self._failing_reporters: dict[
             NodeId, set[NodeId]
         ] = {}  # by target: the reporters that do not reach it
@@ -271,9 +273,9 @@ class Observations:
             node.clone = Fault(FaultKind.CLONE, now_unix_s, message)
 
     def forget_clones(self, now_unix_s: float) -> None:
-        """Clear the faults of nodes whose clone has not connected for `CLONE_KEPT_S`."""
+        """Clear the faults of nodes whose clone has not connected for `CLONE_FAULT_TTL_S`."""
         for node_id, called_unix_s in tuple(self._clones.items()):
-            if abs(now_unix_s - called_unix_s) >= CLONE_KEPT_S:
+            if abs(now_unix_s - called_unix_s) >= CLONE_FAULT_TTL_S:
                 del self._clones[node_id]
                 if (node := self._nodes.get(node_id)) is not None:
                     node.clone, node.seen = None, None
@@ -294,7 +296,7 @@ class Observations:
             for task_id, reports in self._earlier.items()
         }
 
-    def note_unread(self, node_id: NodeId, why: str) -> bool:
+    def note_unreadable_report(self, node_id: NodeId, why: str) -> bool:
         """Note that a report of a node cannot be read; return whether it is the first one.
 
         Earlier reports stay as they were. The note is kept until the node's next stream.
@@ -391,13 +393,13 @@ class Observations:
         late = {
             node_id
             for node_id, at_s in self._lease_requested_at_s.items()
-            if now_s - at_s > ASKS_WITHIN_S
+            if now_s - at_s > LEASE_REQUEST_TIMEOUT_S
         }
         return sorted(node_id for node_id in missed | late if self.is_up(node_id))
 
     def is_surely_silent(self, node_id: NodeId) -> bool:
-        """Return whether `SILENT_NEEDED` witnesses get no response at all from a node."""
-        return self._is_silent(node_id, SILENT_NEEDED)
+        """Return whether `SILENT_WITNESSES_NEEDED` witnesses get no response at all from a node."""
+        return self._is_silent(node_id, SILENT_WITNESSES_NEEDED)
 
     def unheard(self) -> frozenset[NodeId]:
         """Return the nodes that currently do not respond to their peers' probes.
@@ -410,7 +412,7 @@ class Observations:
             for node_id in self._failing_reporters
             if node_id in self._nodes and self._nodes[node_id].condition is not NodeCondition.DOWN
         ]
-        if len(missed) > UNHEARD_MAX:
+        if len(missed) > SILENT_NODES_MAX:
             return frozenset()
         return frozenset(
             node_id
@@ -453,7 +455,7 @@ class Observations:
         for node_id in sorted(frozenset(registered) - self._settled - self._up):
             node = self._node(node_id)
             expires_at_s = max(node.granted_at_s, self._started_s) + SINGLETON_MARGIN_S
-            expires_at_s = max(expires_at_s, node.stream.since_s + AWAY_S)
+            expires_at_s = max(expires_at_s, node.stream.since_s + RECONNECT_GRACE_S)
             if not node.lapses_unix_s:
                 node.lapses_unix_s, node.seen = now_unix_s + expires_at_s - now_s, None
             if now_s >= expires_at_s and not node.has_lapsed:
@@ -461,7 +463,7 @@ class Observations:
                 lapsed.append(node_id)
         return lapsed
 
-    def is_calm(self, registered: frozenset[NodeId]) -> bool:
+    def is_stable(self, registered: frozenset[NodeId]) -> bool:
         """Return whether time alone changes nothing: every node is ready, and reached by all."""
         return self._may_judge and not self._failing_reporters and registered <= self._settled
 
@@ -484,7 +486,7 @@ class Observations:
     def earlier(self) -> dict[TaskId, tuple[AttemptReport, ...]]:
         """Return the earlier attempts of tasks that restarted in this term, newest first.
 
-        At most `EARLIER_MAX` for each task.
+        At most `EARLIER_ATTEMPTS_MAX` for each task.
         """
         return dict(self._earlier)
 
@@ -533,7 +535,7 @@ class Observations:
             last = self._attempts.get(reported.task_id)
             if last is not None and (reported.attempt, reported.state) < (last.attempt, last.state):
                 continue
-            report = by_own_clock(reported, last, message.sent_unix_s, now_unix_s)
+            report = to_leader_clock(reported, last, message.sent_unix_s, now_unix_s)
             node.tasks.add(report.task_id)
             if report != last:
                 if last is not None and last.attempt < report.attempt:
@@ -545,7 +547,7 @@ class Observations:
     def _keep_earlier_attempt(self, last: AttemptReport) -> None:
         """Keep an attempt that another one has followed: its end explains the restart."""
         earlier = (last, *self._earlier.get(last.task_id, ()))
-        self._earlier[last.task_id] = earlier[:EARLIER_MAX]
+        self._earlier[last.task_id] = earlier[:EARLIER_ATTEMPTS_MAX]
 
     def _drop_attempt(self, task_id: TaskId) -> None:
         self._attempts.drop(task_id)
@@ -576,7 +578,7 @@ class Observations:
         for entry in message.evidence:
             if entry.target == reporter:
                 continue
-            finding = Finding(entry, now_s - entry.since_s)
+            finding = ProbeFinding(entry, now_s - entry.since_s)
             self._findings.setdefault(entry.target, {})[reporter] = finding
             if entry.reach is ReachKind.ANSWERED:
                 self._clear_failed_probe(entry.target, reporter)
@@ -644,7 +646,7 @@ class Observations:
         if not missed_by:
             self._failing_reporters.pop(target, None)
 
-    def _current_findings(self, target: NodeId) -> tuple[Finding, ...]:
+    def _current_findings(self, target: NodeId) -> tuple[ProbeFinding, ...]:
         """Return the findings of connected reporters about a node's newest incarnation."""
         findings = [
             finding
@@ -660,10 +662,10 @@ class Observations:
         has_half = 2 * up >= len(registered)
         if not self._may_judge:
             self._may_judge = (
-                age_s >= JUDGE_LATEST_S
-                or (age_s >= JUDGE_EARLIEST_S and has_half)
+                age_s >= WARMUP_MAX_S
+                or (age_s >= WARMUP_HALF_CONNECTED_S and has_half)
                 or (
-                    age_s >= JUDGE_COMPLETE_S
+                    age_s >= WARMUP_ALL_CONNECTED_S
                     and has_half
                     and self._is_everyone_accounted_for(registered)
                 )
@@ -686,12 +688,12 @@ class Observations:
         )
 
     def _count_recently_ready(self, registered: frozenset[NodeId], now_s: float) -> int:
-        is_early = now_s - self._started_s <= LATELY_S
+        is_early = now_s - self._started_s <= RECENTLY_READY_S
         unsettled_count = 0
         for node_id in registered - self._settled:
             node = self._nodes.get(node_id)
             ready_at_s = None if node is None else node.ready_at_s
-            is_lately = ready_at_s is not None and now_s - ready_at_s <= LATELY_S
+            is_lately = ready_at_s is not None and now_s - ready_at_s <= RECENTLY_READY_S
             unsettled_count += is_lately or (is_early and node_id in self._expected)
         return len(registered & self._settled) + unsettled_count
 
@@ -722,7 +724,7 @@ class Observations:
             self._may_judge,
             self._few_since_s,
             self._half_since_s,
-            is_lossy=now_s - self._false_alarm_at_s < LOSSY_S,
+            is_lossy=now_s - self._false_alarm_at_s < LOSSY_PERIOD_S,
             is_one_of_many=is_one_of_many,
         )
         after = node_condition(node.stream, evidence, now_s)

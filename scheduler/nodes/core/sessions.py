@@ -9,9 +9,10 @@ sockets, the store and the clock. A stream is identified by a number that is nev
   The newest assignment of every node is kept, so that a node that connects gets what was
   dispatched while it was disconnected, even when the mirror is behind.
 - When a reporter cannot reach a node, the leader pings the node on its stream, and again every
-  `PING_EVERY_S` while the suspicion lasts. The stream counts as lost without a response within
-  `PONG_WITHIN_S`, or within `PONG_SURELY_S` if three witnesses get none either; any message on it
-  restores it. A leader that was itself paused extends all pending pings by that time.
+  `PING_INTERVAL_S` while the suspicion lasts. The stream counts as lost without a response within
+  `PONG_TIMEOUT_S`, or within `PONG_TIMEOUT_WITH_WITNESSES_S` if three witnesses get none either;
+  any message on it restores it. A leader that was itself paused extends all pending pings by that
+  time.
 """
 
 from __future__ import annotations
@@ -41,34 +42,34 @@ from dray.node_messages import (
 from dray.scheduler.nodes.core.observations import ConditionChange, Observations
 
 __all__ = [
-    "LATE_S",
-    "PING_EVERY_S",
-    "PONG_SURELY_S",
-    "PONG_WITHIN_S",
-    "TICK_S",
+    "LATE_TICK_S",
+    "PING_INTERVAL_S",
+    "PONG_TIMEOUT_S",
+    "PONG_TIMEOUT_WITH_WITNESSES_S",
+    "TICK_INTERVAL_S",
     "Assigned",
-    "Changed",
     "Closed",
+    "ConditionsChanged",
     "Effect",
     "EndStream",
     "Event",
-    "Judged",
     "Opened",
-    "Push",
     "Received",
+    "RoundNeeded",
+    "SendAssignment",
+    "SendMessage",
     "Sessions",
-    "Tell",
     "Ticked",
 ]
 
-PONG_WITHIN_S: Final = 1.0
-# Applies once `SILENT_NEEDED` witnesses get no response; smaller clusters wait longer. With 25%
-# packet loss, 12% of responses take longer than this, and 3% longer than 1 s.
-PONG_SURELY_S: Final = 0.5
-PING_EVERY_S: Final = 1.0
-TICK_S: Final = 0.1  # time between two `Ticked`
-UNSEEN_S: Final = 2.0  # how far the mirror may lag behind a node that just joined
-LATE_S: Final = 0.5  # a tick this late means that the leader was stopped, or starved
+PONG_TIMEOUT_S: Final = 1.0
+# Applies once `SILENT_WITNESSES_NEEDED` witnesses get no response; smaller clusters wait longer.
+# With 25% packet loss, 12% of responses take longer than this, and 3% longer than 1 s.
+PONG_TIMEOUT_WITH_WITNESSES_S: Final = 0.5
+PING_INTERVAL_S: Final = 1.0
+TICK_INTERVAL_S: Final = 0.1  # time between two `Ticked`
+REGISTRATION_LAG_MAX_S: Final = 2.0  # how far the mirror may lag behind a node that just joined
+LATE_TICK_S: Final = 0.5  # a tick this late means that the leader was stopped, or starved
 
 StreamNumber: TypeAlias = int
 
@@ -115,7 +116,7 @@ class Assigned:
 
 @dataclass(frozen=True, slots=True)
 class Ticked:
-    """`TICK_S` has passed, or more while all nodes are stable; `registered` is current."""
+    """`TICK_INTERVAL_S` has passed, or more while all nodes are stable; `registered` is current."""
 
     registered: frozenset[NodeId]
     now_unix_s: float
@@ -128,7 +129,7 @@ Event: TypeAlias = Opened | Received | Closed | Assigned | Ticked
 
 
 @dataclass(frozen=True, slots=True)
-class Tell:
+class SendMessage:
     """Send a message."""
 
     stream: StreamNumber
@@ -136,7 +137,7 @@ class Tell:
 
 
 @dataclass(frozen=True, slots=True)
-class Push:
+class SendAssignment:
     """Send an assignment, which replaces an unsent one."""
 
     stream: StreamNumber
@@ -152,20 +153,20 @@ class EndStream:
 
 
 @dataclass(frozen=True, slots=True)
-class Changed:
+class RoundNeeded:
     """A scheduling round is needed: an input of planning has changed."""
 
     node_id: NodeId
 
 
 @dataclass(frozen=True, slots=True)
-class Judged:
+class ConditionsChanged:
     """Conditions of nodes have changed."""
 
     changes: tuple[ConditionChange, ...]
 
 
-Effect: TypeAlias = Tell | Push | EndStream | Changed | Judged
+Effect: TypeAlias = SendMessage | SendAssignment | EndStream | RoundNeeded | ConditionsChanged
 
 
 @dataclass(slots=True)
@@ -173,7 +174,7 @@ class _PingState:
     """The last ping of a stream, whether it is unanswered, and whether a resync was requested."""
 
     sequence: int = 0
-    sent_at_s: float = -PING_EVERY_S
+    sent_at_s: float = -PING_INTERVAL_S
     is_open: bool = False
     is_resynced: bool = False
 
@@ -243,9 +244,9 @@ class Sessions:
                 yield other_id
 
     @property
-    def is_calm(self) -> bool:
+    def is_stable(self) -> bool:
         """Whether the next `Ticked` may wait until something is reported or a stream ends."""
-        return self._observations.is_calm(self._registered) and not self._observations.leaving()
+        return self._observations.is_stable(self._registered) and not self._observations.leaving()
 
     def may_leave(self, node_id: NodeId) -> bool:
         """Return whether a node that leaves permanently has no tasks left."""
@@ -282,11 +283,11 @@ class Sessions:
         self._observations.connected(event.hello, now_s)
         if event.push is not None:
             self._remember_assignment(event.push)
-        effects.append(Tell(event.stream, event.welcome))
+        effects.append(SendMessage(event.stream, event.welcome))
         push = self._pushes.get(node_id)
         if push is not None:
-            effects.append(Push(event.stream, push))
-        return [*effects, Changed(node_id)]
+            effects.append(SendAssignment(event.stream, push))
+        return [*effects, RoundNeeded(node_id)]
 
     def _receive(self, event: Received, now_s: float) -> list[Effect]:
         node_id = self._node_of.get(event.stream)
@@ -306,7 +307,7 @@ class Sessions:
                 return [EndStream(event.stream)]
             case _:
                 needs_round = self._apply_report(node_id, event, now_s)
-                effects: list[Effect] = [Changed(node_id)] if needs_round else []
+                effects: list[Effect] = [RoundNeeded(node_id)] if needs_round else []
                 return [*self._request_resync(event, node_id), *effects]
 
     def _apply_report(self, node_id: NodeId, event: Received, now_s: float) -> bool:
@@ -319,7 +320,7 @@ class Sessions:
         if not is_partial or pings.is_resynced or self._observations.has_all(node_id):
             return []
         pings.is_resynced = True
-        return [Tell(event.stream, Resync("changes were reported before anything complete"))]
+        return [SendMessage(event.stream, Resync("changes were reported before anything complete"))]
 
     def _close(self, stream: StreamNumber, now_s: float) -> list[Effect]:
         node_id = self._node_of.get(stream)
@@ -327,7 +328,7 @@ class Sessions:
             return []
         self._drop(stream)
         self._observations.lost(node_id, now_s)
-        return [Changed(node_id)]
+        return [RoundNeeded(node_id)]
 
     def _drop(self, stream: StreamNumber) -> None:
         node_id = self._node_of.pop(stream)
@@ -340,7 +341,7 @@ class Sessions:
         if not self._remember_assignment(event.push):
             return []
         stream = self._stream_of.get(event.push.assignment.node_id)
-        return [] if stream is None else [Push(stream, event.push)]
+        return [] if stream is None else [SendAssignment(stream, event.push)]
 
     def _remember_assignment(self, push: AssignmentPush) -> bool:
         """Keep a node's assignment; return False if it is an older one, or the one that is kept."""
@@ -354,7 +355,7 @@ class Sessions:
     def _tick(self, event: Ticked, now_s: float) -> list[Effect]:
         late_s = now_s - self._ticked_at_s
         self._ticked_at_s = now_s
-        if late_s > LATE_S:
+        if late_s > LATE_TICK_S:
             for pings in self._pings.values():
                 if pings.is_open:
                     pings.sent_at_s += late_s  # answers may be waiting to be read
@@ -367,9 +368,9 @@ class Sessions:
         self._registered = event.registered
         changes = self._observations.judge(event.registered, now_s, event.now_unix_s)
         if changes:
-            effects.append(Judged(changes))
+            effects.append(ConditionsChanged(changes))
         lapsed = self._observations.lapse(event.registered, now_s, event.now_unix_s)
-        effects += map(Changed, lapsed)
+        effects += map(RoundNeeded, lapsed)
         return [*effects, *self._end_leaving()]
 
     def _removed_nodes(self, registered: frozenset[NodeId], now_s: float) -> frozenset[NodeId]:
@@ -379,7 +380,7 @@ class Sessions:
         late = {
             node_id
             for node_id, since_s in self._unregistered_since_s.items()
-            if now_s - since_s > UNSEEN_S
+            if now_s - since_s > REGISTRATION_LAG_MAX_S
         }
         return (self._registered - registered) | late
 
@@ -393,24 +394,24 @@ class Sessions:
         message = "an operator removed this node from the cluster"
         refused = Refused(RefusedReason.REMOVED, message, retry_after_s=30.0)
         ends: list[Effect] = [] if stream is None else [EndStream(stream, refused)]
-        return [*ends, Changed(node_id)]
+        return [*ends, RoundNeeded(node_id)]
 
     def _ping_suspect(self, node_id: NodeId, now_s: float) -> list[Effect]:
         stream = self._stream_of[node_id]
         pings = self._pings[stream]
-        if pings.is_open or now_s - pings.sent_at_s < PING_EVERY_S:
+        if pings.is_open or now_s - pings.sent_at_s < PING_INTERVAL_S:
             return []
         pings.sequence += 1
         pings.sent_at_s, pings.is_open = now_s, True
-        return [Tell(stream, Ping(pings.sequence))]
+        return [SendMessage(stream, Ping(pings.sequence))]
 
     def _expire_pings(self, now_s: float) -> None:
         for stream, pings in self._pings.items():
             silent_s = now_s - pings.sent_at_s
-            if not pings.is_open or silent_s < PONG_SURELY_S:
+            if not pings.is_open or silent_s < PONG_TIMEOUT_WITH_WITNESSES_S:
                 continue
             node_id = self._node_of[stream]
-            if silent_s >= PONG_WITHIN_S or self._observations.is_surely_silent(node_id):
+            if silent_s >= PONG_TIMEOUT_S or self._observations.is_surely_silent(node_id):
                 pings.is_open = False
                 self._observations.lost(node_id, now_s)
 

@@ -15,11 +15,11 @@ from dray.model import DURATIONS_S, RequestCounts, RouteRequests, ServiceKey, Se
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
-__all__ = ["ENTRIES_MAX", "RATES_OVER_S", "Tally", "Traffic", "TrafficRates"]
+__all__ = ["ENTRIES_MAX", "RATE_WINDOW_S", "RequestTally", "Traffic", "TrafficRates"]
 
-RATES_OVER_S: Final = 60.0
-RATES_EVERY_S: Final = 2.0  # as often as nodes report
-SLICE_S: Final = 5.0
+RATE_WINDOW_S: Final = 60.0
+RATE_REFRESH_INTERVAL_S: Final = 2.0  # as often as nodes report
+BUCKET_S: Final = 5.0
 ENTRIES_MAX: Final = 20_000  # pairs of route and task of one node; tasks; services
 REVISIONS_MAX: Final = 16  # per service; older ones no longer matter
 
@@ -27,7 +27,7 @@ RouteKey: TypeAlias = tuple[ServiceKey, str]
 
 
 @dataclass(frozen=True, slots=True)
-class Tally:
+class RequestTally:
     """Requests by outcome, as in `RouteRequests`, and by how long they took (`DURATIONS_S`)."""
 
     requests: int = 0
@@ -36,10 +36,10 @@ class Tally:
     silent_errors: int = 0
     client_errors: int = 0
 
-    def plus(self, other: Tally, sign: int = 1) -> Tally:
+    def plus(self, other: RequestTally, sign: int = 1) -> RequestTally:
         """Return the sum, or with the sign -1 the difference."""
         pairs = zip(self.durations, other.durations, strict=False)
-        return Tally(
+        return RequestTally(
             self.requests + sign * other.requests,
             self.errors + sign * other.errors,
             tuple(one + sign * two for one, two in pairs),
@@ -69,7 +69,7 @@ class TrafficRates:
         passed_s: The length of the window; 0: no data yet.
     """
 
-    routes: Mapping[RouteKey, Tally] = field(default_factory=dict)
+    routes: Mapping[RouteKey, RequestTally] = field(default_factory=dict)
     tasks: Mapping[TaskId, int] = field(default_factory=dict)
     passed_s: float = 0.0
 
@@ -77,7 +77,7 @@ class TrafficRates:
         """Convert a request count to requests per second."""
         return count / self.passed_s if self.passed_s else 0.0
 
-    def of_service(self, service: ServiceKey) -> float:
+    def service_logs(self, service: ServiceKey) -> float:
         """Return the requests per second over all routes of a service."""
         counts = (tally.requests for (key, _), tally in self.routes.items() if key == service)
         return self.per_s(sum(counts))
@@ -85,10 +85,10 @@ class TrafficRates:
 
 @dataclass(frozen=True, slots=True)
 class _Bucket:
-    """What was reported within `SLICE_S`."""
+    """What was reported within `BUCKET_S`."""
 
     began_s: float
-    routes: dict[RouteKey, Tally] = field(default_factory=dict)
+    routes: dict[RouteKey, RequestTally] = field(default_factory=dict)
     tasks: Counter[TaskId] = field(default_factory=Counter)
 
 
@@ -97,7 +97,7 @@ class Traffic:
 
     def __init__(self) -> None:
         """Start with no counts."""
-        self._reported: dict[NodeId, dict[tuple[str, TaskId | None], Tally]] = {}
+        self._reported: dict[NodeId, dict[tuple[str, TaskId | None], RequestTally]] = {}
         self._revisions: dict[TaskId, ServiceRevision] = {}
         self._counts_without_revision: dict[TaskId, tuple[ServiceKey, RequestCounts]] = {}
         self._sums: dict[ServiceKey, dict[ServiceRevision, RequestCounts]] = {}
@@ -113,14 +113,14 @@ class Traffic:
         is_first = node_id not in self._reported  # it begins with all that it has counted
         known = self._reported.setdefault(node_id, {})
         for route in routes:
-            total = Tally(
+            total = RequestTally(
                 route.requests,
                 route.errors,
                 route.durations,
                 route.silent_errors,
                 route.client_errors,
             )
-            before = known.pop((route.url, route.task_id), Tally())
+            before = known.pop((route.url, route.task_id), RequestTally())
             known[route.url, route.task_id] = total
             _evict_oldest(known, ENTRIES_MAX)
             delta = total.plus(before, -1) if total.requests >= before.requests else total
@@ -148,18 +148,18 @@ class Traffic:
         return self._view
 
     def rates(self, now_s: float) -> TrafficRates:
-        """Return the requests of the last `RATES_OVER_S`, or since the first report."""
-        if self._since_s is None or now_s - self._rates_at_s < RATES_EVERY_S:
+        """Return the requests of the last `RATE_WINDOW_S`, or since the first report."""
+        if self._since_s is None or now_s - self._rates_at_s < RATE_REFRESH_INTERVAL_S:
             return self._rates
-        while self._buckets and now_s - self._buckets[0].began_s > RATES_OVER_S:
+        while self._buckets and now_s - self._buckets[0].began_s > RATE_WINDOW_S:
             self._buckets.popleft()
-        routes: dict[RouteKey, Tally] = {}
+        routes: dict[RouteKey, RequestTally] = {}
         tasks: Counter[TaskId] = Counter()
         for bucket in self._buckets:
             tasks.update(bucket.tasks)
             for key, tally in bucket.routes.items():
                 routes[key] = routes[key].plus(tally) if key in routes else tally
-        passed_s = min(max(SLICE_S, now_s - self._since_s), RATES_OVER_S)
+        passed_s = min(max(BUCKET_S, now_s - self._since_s), RATE_WINDOW_S)
         self._rates, self._rates_at_s = TrafficRates(routes, tasks, passed_s), now_s
         return self._rates
 
@@ -167,14 +167,14 @@ class Traffic:
         """Forget a node that was removed; what it has counted stays in the sums."""
         self._reported.pop(node_id, None)
 
-    def _add_to_bucket(self, counted: RouteRequests, new: Tally, now_s: float) -> None:
+    def _add_to_bucket(self, counted: RouteRequests, new: RequestTally, now_s: float) -> None:
         """Add new requests to the current time bucket."""
-        if not self._buckets or now_s - self._buckets[-1].began_s >= SLICE_S:
+        if not self._buckets or now_s - self._buckets[-1].began_s >= BUCKET_S:
             self._buckets.append(_Bucket(now_s))
-            while now_s - self._buckets[0].began_s > RATES_OVER_S:
+            while now_s - self._buckets[0].began_s > RATE_WINDOW_S:
                 self._buckets.popleft()
         bucket, key = self._buckets[-1], (counted.service, counted.url)
-        bucket.routes[key] = bucket.routes.get(key, Tally()).plus(new)
+        bucket.routes[key] = bucket.routes.get(key, RequestTally()).plus(new)
         if counted.task_id is not None:
             bucket.tasks[counted.task_id] += new.requests
 

@@ -27,12 +27,12 @@ from dray.names import run_name
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RunOptions
 
-__all__ = ["asked_of", "free_number", "run_of"]
+__all__ = ["apply_run_options", "build_run_service", "next_run_number"]
 
-TICK: Final = "DRAY_TICK"  # tells a container the scheduled time that it runs for
+TICK_ENV_VAR: Final = "DRAY_TICK"  # tells a container the scheduled time that it runs for
 
 
-def free_number(snapshot: Snapshot, job: ServiceKey) -> int:
+def next_run_number(snapshot: Snapshot, job: ServiceKey) -> int:
     """Return the number of a job's next run. Concurrent writers of one number conflict."""
     numbers = [number for owner, number in snapshot.run_verdicts if owner == job]
     for key, record in snapshot.services.items():
@@ -45,7 +45,7 @@ def free_number(snapshot: Snapshot, job: ServiceKey) -> int:
     return number
 
 
-def run_of(record: ServiceRecord, run: JobRun, now_unix_s: float) -> ServiceRecord:
+def build_run_service(record: ServiceRecord, run: JobRun, now_unix_s: float) -> ServiceRecord:
     """Return the service record for one run of a job.
 
     It has the job's networks, volumes and environment, but none of its aliases or addresses, so
@@ -97,17 +97,17 @@ def run_of(record: ServiceRecord, run: JobRun, now_unix_s: float) -> ServiceReco
 
 def _with_tick_variable(container: ContainerSpec, run: JobRun) -> ContainerSpec:
     """Add `DRAY_TICK` to a container's environment, unless the file or a user has set it."""
-    is_named = any(variable.name == TICK for variable in container.environment)
+    is_named = any(variable.name == TICK_ENV_VAR for variable in container.environment)
     if is_named or not run.due_unix_s:
         return container
     tick = datetime.fromtimestamp(run.due_unix_s, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    variables = (*container.environment, EnvVar(TICK, tick))
+    variables = (*container.environment, EnvVar(TICK_ENV_VAR, tick))
     return replace(
         container, environment=tuple(sorted(variables, key=lambda variable: variable.name))
     )
 
 
-def asked_of(spec: ServiceSpec, options: RunOptions) -> ServiceSpec:
+def apply_run_options(spec: ServiceSpec, options: RunOptions) -> ServiceSpec:
     """Return the spec for a run that a user starts, with the run options applied.
 
     The container is never restarted, because the caller waits for its exit code. A run with its own

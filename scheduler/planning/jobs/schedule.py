@@ -22,7 +22,7 @@ from dray.errors import InvalidRequest
 
 __all__ = ["Schedule"]
 
-EVERY: Final = "@every "
+INTERVAL_PREFIX: Final = "@every "
 _MINUTE_S: Final = 60
 _INTERVAL_MAX_S: Final = 366 * 86_400  # keeps ticks within the range of dates
 _CRON_FIELDS: Final = 5  # an optional sixth field in front is the seconds
@@ -58,8 +58,8 @@ class Schedule:
         Raises:
             InvalidRequest: It has no ticks, or the time zone is not known.
         """
-        if text.startswith(EVERY):
-            count = text.removeprefix(EVERY).removesuffix("s")
+        if text.startswith(INTERVAL_PREFIX):
+            count = text.removeprefix(INTERVAL_PREFIX).removesuffix("s")
             is_number = count.isascii() and count.isdecimal() and len(count) <= 9
             if not is_number or not 1 <= int(count) <= _INTERVAL_MAX_S:
                 hint = "write it as @every 90s; a year is the longest"

@@ -12,16 +12,23 @@ from typing import Final
 from dray.model import MissedTicks, Overlap
 from dray.scheduler.planning.jobs.schedule import Schedule
 
-__all__ = ["AHEAD_MAX_S", "LATE_S", "Clockwork", "Ticks", "is_misdated", "next_step"]
+__all__ = [
+    "CLOCK_AHEAD_MAX_S",
+    "MISSED_AFTER_S",
+    "SchedulePolicy",
+    "TickState",
+    "advance_ticks",
+    "is_misdated",
+]
 
-LATE_S: Final = 60.0  # leader election takes 15 s at most
-AHEAD_MAX_S: Final = 3_600.0  # a time further ahead came from a wrong clock, and is reset
+MISSED_AFTER_S: Final = 60.0  # leader election takes 15 s at most
+CLOCK_AHEAD_MAX_S: Final = 3_600.0  # a time further ahead came from a wrong clock, and is reset
 _MISSED_REASON: Final = "no scheduler led"
 _OVERLAP_REASON: Final = "the previous run had not ended"
 
 
 @dataclass(frozen=True, slots=True)
-class Clockwork:
+class SchedulePolicy:
     """A job's schedule, and its policies for overlapping and missed runs."""
 
     schedule: Schedule
@@ -30,7 +37,7 @@ class Clockwork:
 
 
 @dataclass(frozen=True, slots=True)
-class Ticks:
+class TickState:
     """The decisions made about a job's ticks.
 
     Attributes:
@@ -60,14 +67,19 @@ def is_misdated(schedule: Schedule, until_unix_s: float, now_unix_s: float) -> b
         until_unix_s: Every tick up to this time was decided before the clock was set.
         now_unix_s: The leader's wall clock.
     """
-    following = schedule.after(now_unix_s + LATE_S)
+    following = schedule.after(now_unix_s + MISSED_AFTER_S)
     loses_several = following is not None and following < until_unix_s
-    return loses_several or until_unix_s > now_unix_s + AHEAD_MAX_S
+    return loses_several or until_unix_s > now_unix_s + CLOCK_AHEAD_MAX_S
 
 
-def next_step(
-    clockwork: Clockwork, known: Ticks, now_unix_s: float, *, is_busy: bool, obstacle: str = ""
-) -> Ticks:
+def advance_ticks(
+    clockwork: SchedulePolicy,
+    known: TickState,
+    now_unix_s: float,
+    *,
+    is_busy: bool,
+    obstacle: str = "",
+) -> TickState:
     """Return the next tick state. It must be stored before the next call.
 
     Args:
@@ -78,12 +90,12 @@ def next_step(
         obstacle: Why that run is stuck; empty: it is not, as far as known.
     """
     ticks = replace(known, run_unix_s=0.0, ends_run=False)
-    if ticks.until_unix_s > now_unix_s + AHEAD_MAX_S:
+    if ticks.until_unix_s > now_unix_s + CLOCK_AHEAD_MAX_S:
         return replace(ticks, until_unix_s=now_unix_s, waits_unix_s=0.0)
     due = clockwork.schedule.newest(ticks.until_unix_s, now_unix_s)
     if due is not None:
         ticks = replace(ticks, until_unix_s=due)
-        if clockwork.missed is MissedTicks.SKIP and now_unix_s - due > LATE_S:
+        if clockwork.missed is MissedTicks.SKIP and now_unix_s - due > MISSED_AFTER_S:
             ticks = replace(ticks, skipped_unix_s=due, skipped_reason=_MISSED_REASON)
         elif is_busy and clockwork.overlap is Overlap.SKIP:
             ticks = replace(ticks, skipped_unix_s=due, skipped_reason=obstacle or _OVERLAP_REASON)

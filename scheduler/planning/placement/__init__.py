@@ -1,17 +1,17 @@
 """Placement: assigns tasks to nodes. Pure, vectorised over numpy columns with one row per node."""
 
 from dray.scheduler.planning.placement.advice.rebalance import Move, MoveGoal, MovePlan, plan_moves
-from dray.scheduler.planning.placement.columns.cluster import ClusterView, cluster_view, folded
-from dray.scheduler.planning.placement.columns.request import Household, TaskGroup
+from dray.scheduler.planning.placement.columns.cluster import ClusterView, cluster_view, update_view
+from dray.scheduler.planning.placement.columns.request import ColocationGroup, TaskGroup
 from dray.scheduler.planning.placement.node import (
     NodeClass,
     PlacementNode,
     PlacementRules,
-    RunningShare,
+    RunningTasks,
 )
 from dray.scheduler.planning.placement.result import (
     Eviction,
-    Nearest,
+    NearestNode,
     Placed,
     PlacedGroup,
     PlacementResult,
@@ -24,12 +24,12 @@ from dray.scheduler.planning.placement.solve import Placer, place
 
 __all__ = [
     "ClusterView",
+    "ColocationGroup",
     "Eviction",
-    "Household",
     "Move",
     "MoveGoal",
     "MovePlan",
-    "Nearest",
+    "NearestNode",
     "NodeClass",
     "Placed",
     "PlacedGroup",
@@ -39,12 +39,12 @@ __all__ = [
     "Placer",
     "RefusalCount",
     "RefusalReason",
-    "RunningShare",
+    "RunningTasks",
     "Shortage",
     "TaskGroup",
     "Unplaced",
     "cluster_view",
-    "folded",
     "place",
     "plan_moves",
+    "update_view",
 ]

@@ -25,37 +25,44 @@ from typing import Final
 from dray.model import GPU_MILLIS_WHOLE, PackingPolicy
 from dray.node_attributes import NODE_LABELS
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.cluster import UNLIMITED, taken_from
-from dray.scheduler.planning.placement.columns.request import Ask, TaskGroup
+from dray.scheduler.planning.placement.columns.cluster import UNLIMITED, subtract_demand
+from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
 from dray.scheduler.planning.placement.constraints.affinity import (
-    Cap,
-    Nearness,
-    nearness,
-    port_room,
+    AffinityEffect,
+    DomainLimit,
+    evaluate_affinities,
+    port_capacity,
 )
-from dray.scheduler.planning.placement.node import TASKS
-from dray.scheduler.planning.placement.room import (
+from dray.scheduler.planning.placement.node import TASKS_COLUMN
+from dray.scheduler.planning.placement.placement_state import (
     COST_MAX,
     COST_SHIFT,
     CROWD_MAX,
     CROWD_SHIFT,
-    NOWHERE,
+    INFEASIBLE_RANK,
     PRICE_SHIFT,
-    Board,
-    Room,
+    CapacityBoard,
+    PlacementState,
 )
-from dray.scheduler.planning.placement.score import room_of, steps_lost
+from dray.scheduler.planning.placement.score import scoring_amounts, steps_lost
 
-__all__ = ["Filled", "apart_most", "branches", "fill", "node_share", "zone_codes"]
+__all__ = [
+    "GroupPlacement",
+    "place_group",
+    "replicas_per_domain_max",
+    "replicas_per_node_target",
+    "spread_branches",
+    "zone_codes",
+]
 
 BLOCK_ROWS: Final = 2**14
 """Entries whose steps are computed at once, to limit memory."""
 
 ROWS_MIN: Final = 64
-ROWS_SHARE: Final = 8
-"""Rows that are examined first: `ROWS_MIN`, and one for each `ROWS_SHARE` tasks."""
+TASKS_PER_EXAMINED_ROW: Final = 8
+"""Rows that are examined first: `ROWS_MIN`, and one for each `TASKS_PER_EXAMINED_ROW` tasks."""
 
-GROWTH: Final = 4
+ROWS_GROWTH_FACTOR: Final = 4
 """Factor by which more rows are examined when those were not enough."""
 
 _LOW_BITS: Final = 2**PRICE_SHIFT - 1
@@ -81,7 +88,7 @@ _UNRESTRICTED: Final = (_Phase(),)
 
 
 @dataclass(frozen=True, slots=True)
-class Filled:
+class GroupPlacement:
     """The placement of a group's first tasks; the remaining ones do not fit.
 
     Attributes:
@@ -93,7 +100,7 @@ class Filled:
     devices: list[list[int]]
 
 
-def apart_most(replicas_wanted: int) -> int:
+def replicas_per_domain_max(replicas_wanted: int) -> int:
     """Return the most replicas of a service in one zone, or on one node, while another has room.
 
     That is half of them, rounded up.
@@ -101,7 +108,7 @@ def apart_most(replicas_wanted: int) -> int:
     return (replicas_wanted + 1) // 2
 
 
-def node_share(replicas_wanted: int) -> int:
+def replicas_per_node_target(replicas_wanted: int) -> int:
     """Return the most replicas of a service that should be lost with one node.
 
     That is a tenth of them, or one.
@@ -109,7 +116,7 @@ def node_share(replicas_wanted: int) -> int:
     return max(1, replicas_wanted // _SHARE_DIVISOR)
 
 
-def zone_codes(room: Room) -> NDArray[np.intp] | None:
+def zone_codes(room: PlacementState) -> NDArray[np.intp] | None:
     """Return the zone of each node, intp[n_nodes]; None when all are in one."""
     column = room.view.attributes.codes(NODE_LABELS + room.view.rules.zone_label)
     assert column is not None
@@ -117,7 +124,7 @@ def zone_codes(room: Room) -> NDArray[np.intp] | None:
     return codes if len(numbers) > 1 else None
 
 
-def branches(room: Room, spread_over: tuple[str, ...]) -> list[NDArray[np.intp]]:
+def spread_branches(room: PlacementState, spread_over: tuple[str, ...]) -> list[NDArray[np.intp]]:
     """Return, for each attribute to spread over, the branch that each node is in: intp[n_nodes].
 
     Nodes are in one branch when they agree in that attribute and in all before it. Nodes without
@@ -138,10 +145,10 @@ def branches(room: Room, spread_over: tuple[str, ...]) -> list[NDArray[np.intp]]
     return levels
 
 
-def fill(room: Room, group: TaskGroup) -> Filled:
+def place_group(room: PlacementState, group: TaskGroup) -> GroupPlacement:
     """Place as many tasks of a group as fit, and return their nodes."""
     ask = room.ask(group)
-    near = nearness(room, group, ask)
+    near = evaluate_affinities(room, group, ask)
     count = len(group.slots)
     phases = _phases(room, group, ask)
     if count == 1 and near is None and not ask.ports and not ask.spec.placement.spread_over:
@@ -159,11 +166,11 @@ def fill(room: Room, group: TaskGroup) -> Filled:
             done = _reserve(room, group, ask, chosen)
             rows += done.rows
             devices += done.devices
-            near = nearness(room, group, ask)
-    return Filled(rows, devices)
+            near = evaluate_affinities(room, group, ask)
+    return GroupPlacement(rows, devices)
 
 
-def _phases(room: Room, group: TaskGroup, ask: Ask) -> tuple[_Phase, ...]:
+def _phases(room: PlacementState, group: TaskGroup, ask: TaskRequest) -> tuple[_Phase, ...]:
     """Return the placement phases of a group.
 
     The service's own preferences outweigh the per-node share, but not the limit of half the
@@ -187,14 +194,16 @@ def _phases(room: Room, group: TaskGroup, ask: Ask) -> tuple[_Phase, ...]:
 def _phases_of(
     replicas_wanted: int, *, is_packed: bool, prefers: bool, has_zones: bool
 ) -> tuple[_Phase, ...]:
-    half = apart_most(replicas_wanted)
-    most = half if prefers or is_packed else node_share(replicas_wanted)
+    half = replicas_per_domain_max(replicas_wanted)
+    most = half if prefers or is_packed else replicas_per_node_target(replicas_wanted)
     first = _Phase(most, half, prefers and not is_packed)
     rest = (replace(first, zone_most=UNLIMITED),) if has_zones else ()
     return (first, *rest, _Phase())
 
 
-def _reserve(room: Room, group: TaskGroup, ask: Ask, chosen: NDArray[np.intp]) -> Filled:
+def _reserve(
+    room: PlacementState, group: TaskGroup, ask: TaskRequest, chosen: NDArray[np.intp]
+) -> GroupPlacement:
     """Reserve resources and GPUs on the chosen rows."""
     rows: list[int] = chosen.tolist()
     if len(rows) == 1:
@@ -205,34 +214,42 @@ def _reserve(room: Room, group: TaskGroup, ask: Ask, chosen: NDArray[np.intp]) -
     )
     unique_rows, counts = np.unique(chosen, return_counts=True)
     room.take(group, ask, unique_rows.tolist(), counts.tolist(), taken)
-    return Filled(rows, devices)
+    return GroupPlacement(rows, devices)
 
 
-def _reserve_one(room: Room, group: TaskGroup, ask: Ask, row: int) -> Filled:
+def _reserve_one(
+    room: PlacementState, group: TaskGroup, ask: TaskRequest, row: int
+) -> GroupPlacement:
     if ask.gpu is None:
         room.take(group, ask, [row], [1])
-        return Filled([row], [])
+        return GroupPlacement([row], [])
     devices = room.device_of(ask, row)
     room.take(group, ask, [row], [1], tuple((row, device) for device in devices))
-    return Filled([row], [devices])
+    return GroupPlacement([row], [devices])
 
 
-def _choose_single_row(room: Room, group: TaskGroup, ask: Ask, phase: _Phase) -> int | None:
+def _choose_single_row(
+    room: PlacementState, group: TaskGroup, ask: TaskRequest, phase: _Phase
+) -> int | None:
     """Return the row for a single task; None if none is left within the limits of the phase."""
     if group.pinned_to is not None:
         row = room.view.rows.get(group.pinned_to)
         if row is None or ask.spec.placement.replicas_per_node_max:
             return None
-        return row if room.ranks(ask)[row] < NOWHERE else None
+        return row if room.ranks(ask)[row] < INFEASIBLE_RANK else None
     return room.first(ask, _full_rows(room, group, ask, phase))
 
 
-def _full_rows(room: Room, group: TaskGroup, ask: Ask, phase: _Phase) -> NDArray[np.intp] | None:
+def _full_rows(
+    room: PlacementState, group: TaskGroup, ask: TaskRequest, phase: _Phase
+) -> NDArray[np.intp] | None:
     """Return the rows that have the most replicas allowed on a node or in a zone; None: none."""
     allowed = ask.spec.placement.replicas_per_node_max or UNLIMITED
     most = min(phase.node_most, allowed)
     zones = zone_codes(room) if phase.zone_most < UNLIMITED else None
-    if most == UNLIMITED or (zones is None and room.replicas.most_at(group.service) < most):
+    if most == UNLIMITED or (
+        zones is None and room.replicas.count_upper_bound(group.service) < most
+    ):
         return None
     staying = _staying_replicas(room, group)
     full = [row for row, count in staying.items() if count >= phase.node_most]
@@ -248,7 +265,7 @@ def _full_rows(room: Room, group: TaskGroup, ask: Ask, phase: _Phase) -> NDArray
     return barred if len(barred) else None
 
 
-def _staying_replicas(room: Room, group: TaskGroup) -> Mapping[int, int]:
+def _staying_replicas(room: PlacementState, group: TaskGroup) -> Mapping[int, int]:
     """Return the number of the service's tasks on each row, without those that leave."""
     replicas = room.replicas[group.service]
     if not group.leaving:
@@ -270,7 +287,12 @@ class _RowChooser:
     """
 
     def __init__(
-        self, room: Room, group: TaskGroup, ask: Ask, near: Nearness | None, phase: _Phase
+        self,
+        room: PlacementState,
+        group: TaskGroup,
+        ask: TaskRequest,
+        near: AffinityEffect | None,
+        phase: _Phase,
     ) -> None:
         self._room = room
         self._ask = ask
@@ -280,12 +302,12 @@ class _RowChooser:
         zones = zone_codes(room) if group.replicas_wanted > 1 else None
         self._caps = list(near.caps) if near is not None else []
         if phase.zone_most < UNLIMITED and zones is not None:
-            self._caps.append(Cap(zones, phase.zone_most))
+            self._caps.append(DomainLimit(zones, phase.zone_most))
         is_last = phase.node_most == UNLIMITED and group.replicas_wanted > 1
         self._levels = [np.arange(len(room.view.nodes))] if is_last else []
         self._levels += [zones] if phase.zone_most == UNLIMITED and zones is not None else []
         self._levels += near.spreads if near is not None else ()
-        self._levels += branches(room, ask.spec.placement.spread_over)
+        self._levels += spread_branches(room, ask.spec.placement.spread_over)
         self._is_stepwise = not all(
             _refines(level, cap.codes) for cap in self._caps for level in self._levels
         )
@@ -293,7 +315,7 @@ class _RowChooser:
         self._group, self._near = group, near
         self._phase = phase
 
-    def _find_rows(self, group: TaskGroup, near: Nearness | None, look_at: int) -> None:
+    def _find_rows(self, group: TaskGroup, near: AffinityEffect | None, look_at: int) -> None:
         """Set the rows that will do, in order, their ranks, and how many tasks each takes.
 
         Args:
@@ -304,14 +326,14 @@ class _RowChooser:
         room, ask = self._room, self._ask
         ranks = room.ranks(ask)
         if group.pinned_to is None:
-            rows = np.flatnonzero(ranks < NOWHERE)
+            rows = np.flatnonzero(ranks < INFEASIBLE_RANK)
         else:
             row = room.view.rows.get(group.pinned_to)
-            is_open = row is not None and ranks[row] < NOWHERE
+            is_open = row is not None and ranks[row] < INFEASIBLE_RANK
             rows = np.array([row] if is_open else [], dtype=np.intp)
         if near is not None:
             rows = rows[near.allowed[rows]]
-        self._last_rank = NOWHERE
+        self._last_rank = INFEASIBLE_RANK
         phase = self._phase
         is_by_rank = near is None and not (self._levels or self._caps or phase.is_crowding)
         if is_by_rank and len(rows) > look_at:
@@ -323,14 +345,18 @@ class _RowChooser:
             have = np.zeros(len(room.view.nodes), dtype=np.int64)
             have[self._own_rows] = self._own_counts
             most = np.minimum(most, phase.node_most - have[rows])
-            left = node_share(group.replicas_wanted) - have[rows] if phase.is_crowding else None
+            left = (
+                replicas_per_node_target(group.replicas_wanted) - have[rows]
+                if phase.is_crowding
+                else None
+            )
         if ask.spec.placement.replicas_per_node_max:  # counts tasks that leave as well
             have = np.zeros(len(room.view.nodes), dtype=np.int64)
             for row, count in room.replicas[group.service].items():
                 have[row] = count
             most = np.minimum(most, ask.spec.placement.replicas_per_node_max - have[rows])
         if ask.ports:
-            most = np.minimum(most, port_room(room, ask)[rows])
+            most = np.minimum(most, port_capacity(room, ask)[rows])
         kept = most > 0
         self._rows = rows[kept]
         self._fit_counts = most[kept]
@@ -344,11 +370,11 @@ class _RowChooser:
 
     def choose(self, count: int) -> NDArray[np.intp]:
         """Return the row of each of the first tasks, at most `count`, in order: intp[n]."""
-        look_at = ROWS_MIN + count // ROWS_SHARE
+        look_at = ROWS_MIN + count // TASKS_PER_EXAMINED_ROW
         self._find_rows(self._group, self._near, look_at)
         chosen = self._choose(count)
         beyond = len(chosen) < count or self._highest_rank > self._last_rank
-        if self._last_rank == NOWHERE or not beyond:
+        if self._last_rank == INFEASIBLE_RANK or not beyond:
             return chosen
         self._find_rows(self._group, self._near, len(self._room.view.nodes))
         return self._choose(count)
@@ -386,7 +412,7 @@ class _RowChooser:
             )
             if is_certain or is_seen.all():
                 return self._rows[chosen]
-            need *= GROWTH
+            need *= ROWS_GROWTH_FACTOR
 
     def _leaves(self) -> NDArray[np.intp]:
         """Return a number for the innermost branch that each row is in: intp[n_rows]."""
@@ -465,12 +491,14 @@ def _refines(codes: NDArray[np.intp], other: NDArray[np.intp]) -> bool:
     return len(pairs) == len(np.unique(codes))
 
 
-def _fit_counts(board: Board, ask: Ask, rows: NDArray[np.intp]) -> NDArray[np.int64]:
+def _fit_counts(
+    board: CapacityBoard, ask: TaskRequest, rows: NDArray[np.intp]
+) -> NDArray[np.int64]:
     """Return how many tasks fit on each row: int64[n_rows]."""
     free = board.free[rows]
-    most: NDArray[np.int64] = free[:, TASKS].copy()
+    most: NDArray[np.int64] = free[:, TASKS_COLUMN].copy()
     for column in ask.columns:
-        if column != TASKS:
+        if column != TASKS_COLUMN:
             have = free[:, column]
             room = np.where(have == UNLIMITED, UNLIMITED, have // ask.amounts[column])
             np.minimum(most, room, out=most)
@@ -485,8 +513,8 @@ def _fit_counts(board: Board, ask: Ask, rows: NDArray[np.intp]) -> NDArray[np.in
 
 
 def _entries(
-    board: Board,
-    ask: Ask,
+    board: CapacityBoard,
+    ask: TaskRequest,
     rows: NDArray[np.intp],
     ranks: NDArray[np.int64],
     seen: NDArray[np.intp],
@@ -527,8 +555,8 @@ def _crowding(left: NDArray[np.int64], number: NDArray[np.int64] | int) -> NDArr
 
 
 def _steps_by_amounts(
-    board: Board,
-    ask: Ask,
+    board: CapacityBoard,
+    ask: TaskRequest,
     rows: NDArray[np.intp],
     owner: NDArray[np.intp],
     number: NDArray[np.int64],
@@ -553,7 +581,7 @@ def _steps_by_amounts(
 
 
 def _steps_by_devices(
-    board: Board, ask: Ask, rows: NDArray[np.intp], counts: NDArray[np.int64]
+    board: CapacityBoard, ask: TaskRequest, rows: NDArray[np.intp], counts: NDArray[np.int64]
 ) -> NDArray[np.int64]:
     """Return the steps of every entry of these rows, task after task, as devices fill up."""
     starts = np.cumsum(counts) - counts
@@ -562,13 +590,13 @@ def _steps_by_devices(
     for number in range(int(counts.max(initial=0))):
         alive = np.flatnonzero(counts > number)
         at = rows[alive]
-        next_free = taken_from(free[alive], ask.amounts)
+        next_free = subtract_demand(free[alive], ask.amounts)
         next_devices = board.devices_after(ask, at, devices[alive])
         if ask.policy is PackingPolicy.SPREAD:
             steps[starts[alive] + number] = board.emptiness(ask, at, free[alive])
         else:
-            before = board.worth(at, room_of(free[alive][:, board.scored]), devices[alive])
-            after = board.worth(at, room_of(next_free[:, board.scored]), next_devices)
+            before = board.worth(at, scoring_amounts(free[alive][:, board.scored]), devices[alive])
+            after = board.worth(at, scoring_amounts(next_free[:, board.scored]), next_devices)
             steps[starts[alive] + number] = steps_lost(before, after)
         free[alive], devices[alive] = next_free, next_devices
     return steps

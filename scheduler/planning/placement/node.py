@@ -21,18 +21,18 @@ from dray.names import NodeId
 
 __all__ = [
     "RESOURCES",
-    "TASKS",
+    "TASKS_COLUMN",
     "NodeClass",
     "NodeRows",
     "PlacementNode",
     "PlacementRules",
     "PortUse",
-    "RunningShare",
+    "RunningTasks",
     "TaskKind",
+    "has_required_anti_affinity",
     "host_ports",
     "kind_of",
     "kind_row",
-    "repels",
 ]
 
 RESOURCES: Final = ("cpu_millis", "memory_bytes", "disk_bytes", "pids", "tasks")
@@ -41,7 +41,7 @@ RESOURCES: Final = ("cpu_millis", "memory_bytes", "disk_bytes", "pids", "tasks")
 A node that does not report disk or pids (0) is not limited in them.
 """
 
-TASKS: Final = RESOURCES.index("tasks")
+TASKS_COLUMN: Final = RESOURCES.index("tasks")
 
 BLOCK_NODES: Final = 128
 """Nodes in one block of `NodeRows`."""
@@ -51,7 +51,7 @@ _NO_RESERVE: Final = ResourceReservations()
 
 
 @dataclass(frozen=True, slots=True)
-class RunningShare:
+class RunningTasks:
     """Tasks of one service revision on one node.
 
     Attributes:
@@ -103,7 +103,7 @@ class PlacementNode:
     labels: StringMap = ()
     taints: tuple[Taint, ...] = ()
     platform: Platform = Platform()
-    running: tuple[RunningShare, ...] = ()
+    running: tuple[RunningTasks, ...] = ()
     is_manager: bool = False
     address: str = ""
     engine_labels: StringMap = ()
@@ -238,7 +238,7 @@ def kind_row(kind: TaskKind, resources: tuple[str, ...]) -> list[int]:
     return [*kind.amounts, 1, *(generic.get(name, 0) for name in resources[len(RESOURCES) :])]
 
 
-def repels(spec: ServiceSpec) -> bool:
+def has_required_anti_affinity(spec: ServiceSpec) -> bool:
     """Return whether a service has a required anti-affinity."""
     return any(rule.anti and rule.required for rule in spec.dray.affinities)
 

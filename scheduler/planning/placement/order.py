@@ -13,18 +13,18 @@ from dray.scheduler.planning.placement.columns.cluster import (
     reservation_row,
 )
 from dray.scheduler.planning.placement.columns.request import TaskGroup
-from dray.scheduler.planning.placement.node import TASKS
+from dray.scheduler.planning.placement.node import TASKS_COLUMN
 
-__all__ = ["turns_of"]
+__all__ = ["placement_order"]
 
-DEPTH_MAX: Final = 16
+AFFINITY_DEPTH_MAX: Final = 16
 """Limit of the length of a chain of affinities that is followed."""
 
 _Key: TypeAlias = tuple[int, int, float]
 _Position: TypeAlias = tuple[_Key, int]
 
 
-def turns_of(view: ClusterView, groups: Sequence[TaskGroup]) -> list[int]:
+def placement_order(view: ClusterView, groups: Sequence[TaskGroup]) -> list[int]:
     """Return the indices of the groups in the order in which they are placed.
 
     Higher priority first; then a service before those with a required affinity to it; then the
@@ -67,7 +67,7 @@ def _affinity_depths(groups: Sequence[TaskGroup]) -> dict[ServiceKey, int]:
     wanted = {group.service: _affinity_targets(group) for group in groups}
     chained = {service: targets & wanted.keys() - {service} for service, targets in wanted.items()}
     depths = dict.fromkeys((service for service, targets in chained.items() if targets), 1)
-    for _ in range(DEPTH_MAX):
+    for _ in range(AFFINITY_DEPTH_MAX):
         deeper = {
             service: 1 + max(depths.get(other, 0) for other in chained[service])
             for service in depths
@@ -105,7 +105,7 @@ def _average_capacity(view: ClusterView) -> NDArray[np.float64]:
     limited = np.where(view.capacity == UNLIMITED, np.inf, view.capacity.astype(np.float64))
     average: NDArray[np.float64] = limited.mean(axis=0)
     average[average <= 0] = np.inf
-    average[TASKS] = np.inf
+    average[TASKS_COLUMN] = np.inf
     view.attributes.keep("average", (view.capacity, average))
     return average
 

@@ -17,16 +17,16 @@ from typing import Final, NamedTuple, TypeAlias
 
 from dray.model import ServiceKey, ServiceSpec, SlotKey
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.cluster import reservation_row, taken_from
-from dray.scheduler.planning.placement.columns.request import Ask, TaskGroup
-from dray.scheduler.planning.placement.constraints.conditions import conditions
-from dray.scheduler.planning.placement.node import PlacementNode, RunningShare
+from dray.scheduler.planning.placement.columns.cluster import reservation_row, subtract_demand
+from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
+from dray.scheduler.planning.placement.constraints.conditions import condition_masks
+from dray.scheduler.planning.placement.node import PlacementNode, RunningTasks
+from dray.scheduler.planning.placement.placement_state import PlacementState, devices_fit
 from dray.scheduler.planning.placement.result import Eviction, RefusalReason
-from dray.scheduler.planning.placement.room import Room, devices_fit
 
-__all__ = ["SLOTS_MAX", "evictions"]
+__all__ = ["PREEMPTING_SLOTS_MAX", "plan_evictions"]
 
-SLOTS_MAX: Final = 64
+PREEMPTING_SLOTS_MAX: Final = 64
 """Slots of one group that may preempt in one round; the others wait for the next round."""
 
 EXACT_KINDS_MAX: Final = 6
@@ -74,14 +74,16 @@ _Chosen: TypeAlias = tuple[tuple[_Victims, int], ...]
 _Option: TypeAlias = tuple[_Cost, _Chosen]
 
 
-def evictions(room: Room, group: TaskGroup, slots: Sequence[SlotKey]) -> list[Eviction]:
+def plan_evictions(
+    room: PlacementState, group: TaskGroup, slots: Sequence[SlotKey]
+) -> list[Eviction]:
     """Return the tasks to evict for these slots, in order, where that helps.
 
     The resources that the slots need are withheld from tasks placed later in the round.
     """
     ask = room.ask(group)
     open_rows = np.ones(len(room.view.nodes), dtype=np.bool_)
-    for reason, mask in conditions(room, group, ask):
+    for reason, mask in condition_masks(room, group, ask):
         if reason not in _PREEMPTIBLE_REASONS:
             open_rows &= mask
     options = [
@@ -92,7 +94,7 @@ def evictions(room: Room, group: TaskGroup, slots: Sequence[SlotKey]) -> list[Ev
     heapq.heapify(options)
     planned: list[Eviction] = []
     most = group.spec.placement.replicas_per_node_max
-    for slot in slots[:SLOTS_MAX]:
+    for slot in slots[:PREEMPTING_SLOTS_MAX]:
         if not options:
             break
         cost, chosen = heapq.heappop(options)
@@ -109,7 +111,7 @@ def evictions(room: Room, group: TaskGroup, slots: Sequence[SlotKey]) -> list[Ev
     return planned
 
 
-def _candidates(room: Room, group: TaskGroup) -> set[int]:
+def _candidates(room: PlacementState, group: TaskGroup) -> set[int]:
     """Return the rows with tasks that may be displaced."""
     view = room.view
     rows: set[int] = set()
@@ -119,7 +121,7 @@ def _candidates(room: Room, group: TaskGroup) -> set[int]:
     return rows
 
 
-def _victims(room: Room, group: TaskGroup, row: int) -> Iterator[_Victims]:
+def _victims(room: PlacementState, group: TaskGroup, row: int) -> Iterator[_Victims]:
     """Yield the tasks that may be evicted from a node."""
     view = room.view
     node = view.nodes[row]
@@ -141,7 +143,7 @@ def _victims(room: Room, group: TaskGroup, row: int) -> Iterator[_Victims]:
             yield _Victims(share.service, priority, 1, share.count, whole, devices)
 
 
-def _devices_of(node: PlacementNode, share: RunningShare, n_devices: int) -> NDArray[np.int64]:
+def _devices_of(node: PlacementNode, share: RunningTasks, n_devices: int) -> NDArray[np.int64]:
     """Return the part of each device that the tasks of a share use: int64[n_devices]."""
     assert share.reservations.gpu is not None
     devices = np.zeros(n_devices, dtype=np.int64)
@@ -151,13 +153,15 @@ def _devices_of(node: PlacementNode, share: RunningShare, n_devices: int) -> NDA
     return devices
 
 
-def _may_preempt(room: Room, group: TaskGroup, spec: ServiceSpec, service: ServiceKey) -> bool:
+def _may_preempt(
+    room: PlacementState, group: TaskGroup, spec: ServiceSpec, service: ServiceKey
+) -> bool:
     across = room.view.rules.preempts_across_projects
     is_lower = spec.dray.priority < group.spec.dray.priority
     return is_lower and (across or service.project == group.service.project)
 
 
-def _stopping_amounts(room: Room, row: int) -> NDArray[np.int64]:
+def _stopping_amounts(room: PlacementState, row: int) -> NDArray[np.int64]:
     """Return the amounts of tasks that are ending already: int64[n_resources]."""
     view = room.view
     total = np.zeros(len(view.resources), dtype=np.int64)
@@ -167,9 +171,11 @@ def _stopping_amounts(room: Room, row: int) -> NDArray[np.int64]:
     return total
 
 
-def _best_option(room: Room, group: TaskGroup, ask: Ask, row: int) -> _Option | None:
+def _best_option(
+    room: PlacementState, group: TaskGroup, ask: TaskRequest, row: int
+) -> _Option | None:
     """Return the cheapest evictions that let one more task fit on a node, or None."""
-    free = taken_from(room.board.free[row], -_stopping_amounts(room, row))
+    free = subtract_demand(room.board.free[row], -_stopping_amounts(room, row))
     devices = room.board.gpu_free[row]
     victims = sorted(_victims(room, group, row), key=lambda victim: victim.priority)
     for highest in sorted({victim.priority for victim in victims} | {_NO_VICTIM_PRIORITY}):
@@ -187,8 +193,8 @@ def _best_option(room: Room, group: TaskGroup, ask: Ask, row: int) -> _Option | 
 
 
 def _suffices(
-    room: Room,
-    ask: Ask,
+    room: PlacementState,
+    ask: TaskRequest,
     row: int,
     free: NDArray[np.int64],
     devices: NDArray[np.int64],
@@ -211,7 +217,7 @@ def _after_eviction(
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Return the free amounts and devices after these victims have ended."""
     for victims, n in chosen:
-        free = taken_from(free, -victims.amounts * n)
+        free = subtract_demand(free, -victims.amounts * n)
         devices = np.where(devices >= 0, devices + victims.devices * n, devices)
     return free, devices
 
@@ -252,11 +258,15 @@ def _fewest_victims(suffices: Callable[[_Chosen], bool], allowed: list[_Victims]
     return tuple((victim, n) for victim, n in zip(allowed, counts, strict=True) if n)
 
 
-def _reserve_for_preemptor(room: Room, ask: Ask, row: int, chosen: _Chosen) -> None:
+def _reserve_for_preemptor(
+    room: PlacementState, ask: TaskRequest, row: int, chosen: _Chosen
+) -> None:
     """Withhold the resources that the task needs from tasks placed later in the round."""
     free, devices = room.board.free[row], room.board.gpu_free[row]
-    after, idle = _after_eviction(taken_from(free, -_stopping_amounts(room, row)), devices, chosen)
-    left = np.minimum(free, taken_from(after, ask.amounts))
+    after, idle = _after_eviction(
+        subtract_demand(free, -_stopping_amounts(room, row)), devices, chosen
+    )
+    left = np.minimum(free, subtract_demand(after, ask.amounts))
     rows = np.array([row], dtype=np.intp)
     kept = room.board.devices_after(ask, rows, idle[None, :])[0] if ask.gpu is not None else idle
     room.withhold(row, left, np.minimum(devices, kept))

@@ -11,7 +11,7 @@ from dray.names import NodeId
 
 __all__ = [
     "Eviction",
-    "Nearest",
+    "NearestNode",
     "Placed",
     "PlacedGroup",
     "PlacementResult",
@@ -111,7 +111,7 @@ class Shortage:
 
 
 @dataclass(frozen=True, slots=True)
-class Nearest:
+class NearestNode:
     """The node that comes closest to taking a task, and what prevents it.
 
     Attributes:
@@ -140,7 +140,7 @@ class Unplaced:
 
     slots: tuple[SlotKey, ...]
     refusals: tuple[RefusalCount, ...]
-    nearest: Nearest | None = None
+    nearest: NearestNode | None = None
     advice: str = ""
 
 

@@ -28,21 +28,21 @@ from typing import Final
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 
 __all__ = [
-    "BLENDS_SHARE",
+    "BLENDS_WEIGHT",
     "DEVICE_MILLIS",
     "KINDS_MAX",
     "LOSS_STEP",
     "Columns",
     "Demand",
-    "Mix",
+    "TaskMix",
+    "capacity_value",
     "device_for",
     "devices_after",
     "make_mix",
-    "room_of",
     "score_rows",
+    "scoring_amounts",
     "steps_lost",
     "value_rows",
-    "worth_of",
 ]
 
 KINDS_MAX: Final = 32
@@ -54,7 +54,7 @@ LOSS_STEP: Final = 0.1
 DEVICE_MILLIS: Final = 1000
 """The free part of an unused GPU."""
 
-BLENDS_SHARE: Final = 0.75
+BLENDS_WEIGHT: Final = 0.75
 """Weight of the blends in a node's value; that of the single kinds is the rest."""
 
 BLOCK_ROWS: Final = 512
@@ -101,7 +101,7 @@ class Columns:
 
 
 @dataclass(frozen=True, slots=True)
-class Mix:
+class TaskMix:
     """Kinds of task with their weights, prepared for scoring by `make_mix`.
 
     Attributes:
@@ -128,7 +128,7 @@ class Mix:
     has_models: bool
 
 
-def make_mix(columns: Columns, kinds: list[Demand], weights: list[float]) -> Mix:
+def make_mix(columns: Columns, kinds: list[Demand], weights: list[float]) -> TaskMix:
     """Return the mix of these kinds on this cluster.
 
     Args:
@@ -150,11 +150,11 @@ def make_mix(columns: Columns, kinds: list[Demand], weights: list[float]) -> Mix
     amounts = np.concatenate([amounts[kept], parts @ amounts])
     millis = np.concatenate([millis[kept], parts @ (counts * millis)])
     counts = np.concatenate([counts[kept], shares * [1, 0] > 0])
-    share = np.concatenate([kept_share * (1 - BLENDS_SHARE), shares * BLENDS_SHARE])
+    share = np.concatenate([kept_share * (1 - BLENDS_WEIGHT), shares * BLENDS_WEIGHT])
     average, average_gpus = _average_node(columns)
     sizes = (amounts * _inverse(average, 0.0)).sum(axis=1)
     sizes += counts * millis / DEVICE_MILLIS * _inverse(average_gpus, 0.0)
-    return Mix(
+    return TaskMix(
         per_unit=np.ascontiguousarray(_inverse(amounts, _NOT_ASKED).T),
         worth=share * sizes,
         least=np.concatenate([np.ones(len(kept)), np.zeros(len(shares))]),
@@ -167,17 +167,17 @@ def make_mix(columns: Columns, kinds: list[Demand], weights: list[float]) -> Mix
     )
 
 
-def value_rows(columns: Columns, rows: NDArray[np.intp], mix: Mix) -> NDArray[np.float64]:
+def value_rows(columns: Columns, rows: NDArray[np.intp], mix: TaskMix) -> NDArray[np.float64]:
     """Return the value of the free amounts of these rows for the mix: float64[len(rows)]."""
-    room = room_of(columns.free[rows])
-    return worth_of(room, columns.gpu_free[rows], columns.gpu_model[rows], mix)
+    room = scoring_amounts(columns.free[rows])
+    return capacity_value(room, columns.gpu_free[rows], columns.gpu_model[rows], mix)
 
 
 def score_rows(
     columns: Columns,
     rows: NDArray[np.intp],
     demand: Demand,
-    mix: Mix,
+    mix: TaskMix,
     values: NDArray[np.float64] | None = None,
 ) -> NDArray[np.int64]:
     """Return the loss, in whole steps, of each row that takes the task: int64[len(rows)].
@@ -194,9 +194,9 @@ def score_rows(
     devices = columns.gpu_free[rows]
     if demand.gpu_count:
         devices = devices_after(devices, demand.gpu_count, demand.gpu_millis)
-    left = room_of(columns.free[rows] - demand.amounts)
+    left = scoring_amounts(columns.free[rows] - demand.amounts)
     before = value_rows(columns, rows, mix) if values is None else values
-    return steps_lost(before, worth_of(left, devices, columns.gpu_model[rows], mix))
+    return steps_lost(before, capacity_value(left, devices, columns.gpu_model[rows], mix))
 
 
 def device_for(devices: NDArray[np.int64], demand: Demand) -> NDArray[np.intp]:
@@ -244,19 +244,19 @@ def steps_lost(before: NDArray[np.float64], after: NDArray[np.float64]) -> NDArr
     return ((before - after) * (1 / LOSS_STEP) + _ROUNDING).astype(np.int64)
 
 
-def room_of(free: NDArray[np.int64]) -> NDArray[np.float64]:
-    """Return free amounts in the form of `worth_of`: float64 of the same shape."""
+def scoring_amounts(free: NDArray[np.int64]) -> NDArray[np.float64]:
+    """Return free amounts in the form of `capacity_value`: float64 of the same shape."""
     room: NDArray[np.float64] = np.maximum(free, 0) + _HALF_UNIT
     return room
 
 
-def worth_of(
-    room: NDArray[np.float64], devices: NDArray[np.int64], models: NDArray[np.int64], mix: Mix
+def capacity_value(
+    room: NDArray[np.float64], devices: NDArray[np.int64], models: NDArray[np.int64], mix: TaskMix
 ) -> NDArray[np.float64]:
     """Return the value of free amounts for the mix: float64[n_rows].
 
     Args:
-        room: float64[n_rows, n_resources] of `room_of`.
+        room: float64[n_rows, n_resources] of `scoring_amounts`.
         devices: int64[n_rows, n_devices], thousandths; -1 where there is none.
         models: int64[n_rows], models of the devices.
         mix: The cluster's mix of tasks.
@@ -270,7 +270,7 @@ def worth_of(
 
 
 def _worth_of(
-    room: NDArray[np.float64], devices: NDArray[np.int64], models: NDArray[np.int64], mix: Mix
+    room: NDArray[np.float64], devices: NDArray[np.int64], models: NDArray[np.int64], mix: TaskMix
 ) -> NDArray[np.float64]:
     counts = room[:, :1] * mix.per_unit[0]
     for resource in range(1, len(mix.per_unit)):

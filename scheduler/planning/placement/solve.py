@@ -35,14 +35,19 @@ from dataclasses import replace
 from typing import Final
 
 from dray.scheduler.planning.placement.advice.explain import explain
+from dray.scheduler.planning.placement.colocation import (
+    ColocationTarget,
+    best_node_among,
+    choose_colocation_target,
+)
 from dray.scheduler.planning.placement.columns.arrays import np
 from dray.scheduler.planning.placement.columns.cluster import ClusterView
 from dray.scheduler.planning.placement.columns.request import TaskGroup
-from dray.scheduler.planning.placement.constraints.conditions import conditions
-from dray.scheduler.planning.placement.fill import Filled, fill
-from dray.scheduler.planning.placement.household import Home, home_of, node_among
-from dray.scheduler.planning.placement.order import turns_of
-from dray.scheduler.planning.placement.preempt import evictions
+from dray.scheduler.planning.placement.constraints.conditions import condition_masks
+from dray.scheduler.planning.placement.fill import GroupPlacement, place_group
+from dray.scheduler.planning.placement.order import placement_order
+from dray.scheduler.planning.placement.placement_state import PlacementState
+from dray.scheduler.planning.placement.preempt import plan_evictions
 from dray.scheduler.planning.placement.result import (
     Eviction,
     PlacedGroup,
@@ -50,11 +55,10 @@ from dray.scheduler.planning.placement.result import (
     RefusalReason,
     Unplaced,
 )
-from dray.scheduler.planning.placement.room import Room
 
 __all__ = ["Placer", "place"]
 
-_NOTHING_PLACED: Final = Filled([], [])
+_NOTHING_PLACED: Final = GroupPlacement([], [])
 
 
 def place(cluster: ClusterView, groups: Sequence[TaskGroup]) -> PlacementResult:
@@ -83,8 +87,10 @@ class Placer:
             cluster: The cluster as it is; not changed.
             expected: The groups that will be placed, as far as known, for the score.
         """
-        self._room = Room(cluster, expected)
-        self._colocation_targets: dict[str, Home] = {}  # by co-location group, for one call
+        self._room = PlacementState(cluster, expected)
+        self._colocation_targets: dict[
+            str, ColocationTarget
+        ] = {}  # by co-location group, for one call
 
     def place(self, groups: Sequence[TaskGroup]) -> PlacementResult:
         """Return a node for every slot of every group, or why there is none."""
@@ -93,7 +99,7 @@ class Placer:
             filled = self._fill(groups[0])
             if filled.rows:
                 return PlacementResult((self._placed_group(groups[0], filled),), turns=(0,))
-        turns = turns_of(self._room.view, groups)
+        turns = placement_order(self._room.view, groups)
         placed: dict[int, PlacedGroup] = {}
         unplaced: dict[int, Unplaced] = {}
         evicted: list[Eviction] = []
@@ -122,7 +128,7 @@ class Placer:
     ) -> list[Eviction]:
         """Place one group, or the groups of one gang; add to `placed` and `unplaced`."""
         mark = len(self._room.takes)
-        filled: dict[int, Filled] = {}
+        filled: dict[int, GroupPlacement] = {}
         pinned: dict[int, TaskGroup] = {}
         for index in members:
             group = self._pin_to_colocation_node(groups[index])
@@ -148,15 +154,15 @@ class Placer:
         preempted: list[Eviction] = []
         for index in refused:
             if index in pinned and groups[index].spec.dray.preempt:
-                preempted += evictions(self._room, pinned[index], unplaced[index].slots)
+                preempted += plan_evictions(self._room, pinned[index], unplaced[index].slots)
         return preempted
 
-    def _fill(self, group: TaskGroup) -> Filled:
+    def _fill(self, group: TaskGroup) -> GroupPlacement:
         """Place as many tasks of a group as fit on its allowed nodes."""
         if group.among is None:
-            return fill(self._room, group)
+            return place_group(self._room, group)
         with self._room.only(self._room.ask(group), self._room.rows_of(group.among)):
-            return fill(self._room, group)
+            return place_group(self._room, group)
 
     def _pin_to_colocation_node(self, group: TaskGroup) -> TaskGroup | None:
         """Return the group pinned to its co-location group's node; None if it fits on none.
@@ -168,15 +174,15 @@ class Placer:
             return group
         home = self._colocation_targets.get(household.name)
         if home is None:
-            home = home_of(self._room, group)
+            home = choose_colocation_target(self._room, group)
         elif home.node_id is None:  # the earlier, larger groups did not fit either
-            home = replace(home, node_id=node_among(self._room, group, home.large))
+            home = replace(home, node_id=best_node_among(self._room, group, home.large))
         self._colocation_targets[household.name] = home
         if home.node_id is not None:
             return replace(group, pinned_to=home.node_id)
         return group if group.spec.dray.preempt or not home.large.any() else None
 
-    def _placed_group(self, group: TaskGroup, filled: Filled) -> PlacedGroup:
+    def _placed_group(self, group: TaskGroup, filled: GroupPlacement) -> PlacedGroup:
         nodes = self._room.view.nodes
         node_ids = tuple([nodes[row].node_id for row in filled.rows])
         if not filled.devices:
@@ -198,7 +204,7 @@ class Placer:
             before: The group's own refusal, if it was the one that its gang failed for.
         """
         ask = self._room.ask(group)
-        masks = conditions(self._room, group, ask)
+        masks = condition_masks(self._room, group, ask)
         if group.gang:
             nowhere = np.zeros(len(self._room.view.nodes), dtype=np.bool_)
             masks.append((RefusalReason.GANG, nowhere))
@@ -206,10 +212,10 @@ class Placer:
         if home is not None and home.node_id is None and home.large.any():
             masks.append((RefusalReason.HOUSEHOLD, home.large))
         unplaced = explain(self._room, group, masks, group.slots[done:])
-        return unplaced if before is None else explain_again(unplaced, before)
+        return unplaced if before is None else with_own_advice(unplaced, before)
 
 
-def explain_again(whole: Unplaced, before: Unplaced) -> Unplaced:
+def with_own_advice(whole: Unplaced, before: Unplaced) -> Unplaced:
     """Return the refusal of a gang's group that did not fit itself, with its own advice."""
     return Unplaced(whole.slots, whole.refusals, before.nearest, before.advice)
 

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dray.compose.checks.engine import only_one
+from dray.compose.checks.engine import stop_first_reason
 from dray.model import AffinityTarget, RebalanceMode, ServiceKey, ServiceSpec
 from dray.scheduler.planning.placement.constraints.affinity import named_service
 from dray.scheduler.planning.reconcile import Observed
-from dray.scheduler.planning.rollout import GOING
+from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["staying"]
+__all__ = ["unmovable_services"]
 
 
-def staying(
+def unmovable_services(
     snapshot: Snapshot, observed: Observed, is_wanted: Callable[[RebalanceMode | None], bool]
 ) -> frozenset[ServiceKey]:
     """Return the services whose tasks stay where they are.
@@ -34,9 +34,14 @@ def staying(
     for key, record in snapshot.services.items():
         spec = record.spec
         rollout = snapshot.rollouts.get(key)
-        is_updated = rollout is not None and rollout.state in GOING
+        is_updated = rollout is not None and rollout.state in ACTIVE_ROLLOUT_STATES
         has_budget = spec.dray.unavailable_max != 0
-        if is_updated or not has_budget or not is_wanted(spec.dray.rebalance) or only_one(spec):
+        if (
+            is_updated
+            or not has_budget
+            or not is_wanted(spec.dray.rebalance)
+            or stop_first_reason(spec)
+        ):
             unmovable.add(key)
         if neighbours := _colocated_services(key, spec):
             unmovable |= {key, *neighbours}

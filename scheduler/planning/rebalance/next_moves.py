@@ -15,33 +15,35 @@ from typing import Final
 from dray.model import Assignment, RebalanceMode, ServiceKey, SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.placement import Move, MoveGoal, plan_moves
-from dray.scheduler.planning.rebalance.candidates import staying
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.rebalance.candidates import unmovable_services
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-from dray.scheduler.planning.reconcile.limits.disruption_budget import is_disturbed
+from dray.scheduler.planning.reconcile.limits.disruption_budget import is_disrupted
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.store.core.records import MovesRun, RebalancingRecord, TaskMove
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RebalanceGoal
 
-__all__ = ["AT_ONCE", "GOALS", "extended", "tasks_of"]
+__all__ = ["CONCURRENT_MOVES_MAX", "MOVE_GOALS", "add_next_moves", "tasks_of"]
 
-AT_ONCE: Final = 8
+CONCURRENT_MOVES_MAX: Final = 8
 """The maximum number of moves in progress."""
 
-PLANNED_MAX: Final = 4 * AT_ONCE
+PLANNED_MOVES_MAX: Final = 4 * CONCURRENT_MOVES_MAX
 """Moves that are planned to choose from: some have to wait for a budget."""
 
 _DEFAULT_BUDGET_DIVISOR: Final = 4
 """Without a budget, a quarter of a service's tasks move at a time; moves are start-first."""
 
-GOALS: Final = {
+MOVE_GOALS: Final = {
     RebalanceGoal.EVEN: MoveGoal.REBALANCE,
     RebalanceGoal.COMPACT: MoveGoal.COMPACT,
 }
 
 
-def extended(situation: Situation, fleet: NodeColumns, run: MovesRun) -> tuple[MovesRun, bool]:
+def add_next_moves(
+    situation: PlanningContext, fleet: NodeColumns, run: MovesRun
+) -> tuple[MovesRun, bool]:
     """Return a run with the moves that may begin now, and whether others wait for a budget.
 
     Args:
@@ -49,15 +51,17 @@ def extended(situation: Situation, fleet: NodeColumns, run: MovesRun) -> tuple[M
         fleet: Keeps the nodes' columns from one call to the next; changed.
         run: The run.
     """
-    free = min(AT_ONCE - len(run.moves), run.moves_left)
+    free = min(CONCURRENT_MOVES_MAX - len(run.moves), run.moves_left)
     if free <= 0:
         return run, False
     snapshot = situation.snapshot
-    stays = staying(snapshot, situation.observed, _may_move(snapshot, run)) | set(run.left_alone)
+    stays = unmovable_services(snapshot, situation.observed, _may_move(snapshot, run)) | set(
+        run.left_alone
+    )
     view = fleet.view(_snapshot_after_moves(snapshot, run.moves), situation.observed)
     is_even = run.goal is RebalanceGoal.EVEN
-    budget_moves = min(run.moves_left, PLANNED_MAX) if is_even else run.moves_left
-    planned: Sequence[Move] = plan_moves(view, budget_moves, GOALS[run.goal], stays).moves
+    budget_moves = min(run.moves_left, PLANNED_MOVES_MAX) if is_even else run.moves_left
+    planned: Sequence[Move] = plan_moves(view, budget_moves, MOVE_GOALS[run.goal], stays).moves
     if not is_even:  # one node after the other becomes empty
         sizes = Counter(move.from_node for move in planned)
         planned = sorted(
@@ -76,7 +80,7 @@ def extended(situation: Situation, fleet: NodeColumns, run: MovesRun) -> tuple[M
     return run, len(chosen) < len(planned)
 
 
-def tasks_of(situation: Situation, slot: SlotKey) -> list[AssignedTask]:
+def tasks_of(situation: PlanningContext, slot: SlotKey) -> list[AssignedTask]:
     """Return the tasks of a slot that are not told to stop."""
     items = situation.held.get(slot.service_key, {}).get(slot.slot, ())
     return [item for item in items if not item.task.stop]
@@ -90,21 +94,21 @@ def _may_move(snapshot: Snapshot, run: MovesRun) -> Callable[[RebalanceMode | No
     return lambda mode: (mode or general) is RebalanceMode.ON
 
 
-def _slots(situation: Situation, service: ServiceKey) -> list[SlotKey]:
+def _slots(situation: PlanningContext, service: ServiceKey) -> list[SlotKey]:
     """Return the slots of a service, the highest first, as plans name them."""
     record = situation.snapshot.services.get(service)
     numbers = range(0 if record is None else record.spec.mode.replicas, 0, -1)
     return [SlotKey(service.project, service.service, number) for number in numbers]
 
 
-def _disrupted_slots(situation: Situation, service: ServiceKey) -> frozenset[SlotKey]:
+def _disrupted_slots(situation: PlanningContext, service: ServiceKey) -> frozenset[SlotKey]:
     """Return the slots of a service that do not serve, or are being moved."""
     slots = _slots(situation, service)
-    return frozenset(slot for slot in slots if is_disturbed(situation, tasks_of(situation, slot)))
+    return frozenset(slot for slot in slots if is_disrupted(situation, tasks_of(situation, slot)))
 
 
 def _start_move(
-    situation: Situation,
+    situation: PlanningContext,
     under_way: Sequence[TaskMove],
     move: Move,
     disturbed: frozenset[SlotKey],

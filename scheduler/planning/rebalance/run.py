@@ -20,16 +20,21 @@ from dray.model import (
 from dray.names import RequestId
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.placement import plan_moves
-from dray.scheduler.planning.rebalance.candidates import staying
-from dray.scheduler.planning.rebalance.causes import (
-    Cause,
-    cause_of,
-    is_in_hours,
-    open_nodes,
-    still_in_use,
+from dray.scheduler.planning.rebalance.candidates import unmovable_services
+from dray.scheduler.planning.rebalance.next_moves import (
+    MOVE_GOALS,
+    PLANNED_MOVES_MAX,
+    add_next_moves,
+    tasks_of,
 )
-from dray.scheduler.planning.rebalance.next_moves import GOALS, PLANNED_MAX, extended, tasks_of
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.rebalance.triggers import (
+    RebalanceTrigger,
+    find_trigger,
+    is_in_time_window,
+    retained_nodes,
+    schedulable_nodes,
+)
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.store.core.records import (
@@ -40,23 +45,27 @@ from dray.scheduler.store.core.records import (
     TaskMove,
 )
 
-__all__ = ["Advance", "advanced"]
+__all__ = ["RebalancingStep", "advance_rebalancing"]
 
-AUTOMATIC_MAX: Final = 1_000  # moves in an automatic run
-BEGIN_S: Final = 15.0  # until a move has a replacement; otherwise the capacity is gone
-START_S: Final = 600.0  # until the replacement serves
-BUDGET_S: Final = 60.0  # an idle run waits for disruption budgets this long after its start
+AUTOMATIC_MOVES_MAX: Final = 1_000  # moves in an automatic run
+REPLACEMENT_ASSIGN_TIMEOUT_S: Final = (
+    15.0  # until a move has a replacement; otherwise the capacity is gone
+)
+REPLACEMENT_READY_TIMEOUT_S: Final = 600.0  # until the replacement serves
+BUDGET_WAIT_TIMEOUT_S: Final = (
+    60.0  # an idle run waits for disruption budgets this long after its start
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Advance:
+class RebalancingStep:
     """The record to store, and the events for users."""
 
     record: MovesRecord
     events: tuple[EventDraft, ...] = ()
 
 
-def advanced(situation: Situation, fleet: NodeColumns) -> Advance:
+def advance_rebalancing(situation: PlanningContext, fleet: NodeColumns) -> RebalancingStep:
     """Return what to store next; the record as it is if nothing changes.
 
     Args:
@@ -64,34 +73,34 @@ def advanced(situation: Situation, fleet: NodeColumns) -> Advance:
         fleet: Keeps the nodes' columns from one call to the next; changed.
     """
     asked = situation.snapshot.rebalancing or RebalancingRecord()
-    record = situation.snapshot.moves or MovesRecord(node_ids=open_nodes(situation))
-    record = replace(record, node_ids=still_in_use(situation, record))
+    record = situation.snapshot.moves or MovesRecord(node_ids=schedulable_nodes(situation))
+    record = replace(record, node_ids=retained_nodes(situation, record))
     if asked.order is not None and asked.order.run_id != record.order_id:
         record = _start_requested_run(situation, record, asked.order)
     if record.run is None or record.run.ended_unix_s:
-        cause = cause_of(situation, asked, record)
+        cause = find_trigger(situation, asked, record)
         return (
-            Advance(record)
+            RebalancingStep(record)
             if cause is None
             else _start_automatic_run(situation, fleet, record, cause)
         )
     run = _settle_moves(situation, record.run)
-    is_late = run.is_automatic and not is_in_hours(asked.settings, situation.now_unix_s)
+    is_late = run.is_automatic and not is_in_time_window(asked.settings, situation.now_unix_s)
     if asked.stopped == run.run_id or is_late:
         run = replace(run, moves_left=0)
-    run, is_waiting = extended(situation, fleet, run)
-    waits = is_waiting and situation.now_unix_s - run.started_unix_s < BUDGET_S
+    run, is_waiting = add_next_moves(situation, fleet, run)
+    waits = is_waiting and situation.now_unix_s - run.started_unix_s < BUDGET_WAIT_TIMEOUT_S
     if run.moves or waits:
-        return Advance(replace(record, run=run))
+        return RebalancingStep(replace(record, run=run))
     run = replace(run, ended_unix_s=situation.now_unix_s)
-    record = replace(record, run=run, node_ids=open_nodes(situation))
-    return Advance(
+    record = replace(record, run=run, node_ids=schedulable_nodes(situation))
+    return RebalancingStep(
         record, (_cluster_event(f"rebalancing has ended: {_summary(run)}", "rebalanced"),)
     )
 
 
 def _start_requested_run(
-    situation: Situation, record: MovesRecord, order: RebalanceOrder
+    situation: PlanningContext, record: MovesRecord, order: RebalanceOrder
 ) -> MovesRecord:
     """Return the record with a run that a user requested; moves in progress continue."""
     run = MovesRun(
@@ -107,12 +116,12 @@ def _start_requested_run(
 
 
 def _start_automatic_run(
-    situation: Situation, fleet: NodeColumns, record: MovesRecord, cause: Cause
-) -> Advance:
+    situation: PlanningContext, fleet: NodeColumns, record: MovesRecord, cause: RebalanceTrigger
+) -> RebalancingStep:
     """Return the record with a new automatic run, if there is anything to move."""
     snapshot = situation.snapshot
     settings = (snapshot.rebalancing or RebalancingRecord()).settings
-    if cause is Cause.TIME:
+    if cause is RebalanceTrigger.TIME:
         record = replace(record, looked_unix_s=situation.now_unix_s)
     run = MovesRun(
         RequestId(situation.ids.new()),
@@ -120,27 +129,29 @@ def _start_automatic_run(
         is_automatic=True,
         reason=cause.value,
         started_unix_s=situation.now_unix_s,
-        moves_left=AUTOMATIC_MAX,
+        moves_left=AUTOMATIC_MOVES_MAX,
     )
-    run, is_waiting = extended(situation, fleet, run)
+    run, is_waiting = add_next_moves(situation, fleet, run)
     if run.moves or is_waiting:
         event = _cluster_event(
             f"tasks are moved to balance the nodes: {cause.value}", "rebalancing"
         )
-        return Advance(replace(record, run=run), (event,))
-    record = replace(record, node_ids=open_nodes(situation))
+        return RebalancingStep(replace(record, run=run), (event,))
+    record = replace(record, node_ids=schedulable_nodes(situation))
     if settings.mode is not RebalanceMode.SUGGEST:
-        return Advance(record)
-    stays = staying(snapshot, situation.observed, lambda mode: mode is not RebalanceMode.OFF)
+        return RebalancingStep(record)
+    stays = unmovable_services(
+        snapshot, situation.observed, lambda mode: mode is not RebalanceMode.OFF
+    )
     view = fleet.view(snapshot, situation.observed)
-    count = len(plan_moves(view, PLANNED_MAX, GOALS[settings.goal], stays).moves)
+    count = len(plan_moves(view, PLANNED_MOVES_MAX, MOVE_GOALS[settings.goal], stays).moves)
     if not count:
-        return Advance(record)
+        return RebalancingStep(record)
     message = f"moving {count} tasks would balance the nodes ({cause.value}): see `dray rebalance`"
-    return Advance(record, (_cluster_event(message, "rebalancing suggested"),))
+    return RebalancingStep(record, (_cluster_event(message, "rebalancing suggested"),))
 
 
-def _settle_moves(situation: Situation, run: MovesRun) -> MovesRun:
+def _settle_moves(situation: PlanningContext, run: MovesRun) -> MovesRun:
     """Return a run with the moves that are still under way, and the others counted."""
     left: list[TaskMove] = []
     alone = set(run.left_alone)
@@ -154,12 +165,13 @@ def _settle_moves(situation: Situation, run: MovesRun) -> MovesRun:
         elif move.is_given_up:
             left += [move] if others else []
         elif others and (
-            age_s >= START_S or any(_has_failed(situation, replacement) for replacement in others)
+            age_s >= REPLACEMENT_READY_TIMEOUT_S
+            or any(_has_failed(situation, replacement) for replacement in others)
         ):
             left.append(replace(move, is_given_up=True))
             alone.add(move.slot.service_key)
             failed += 1
-        elif others or age_s < BEGIN_S:
+        elif others or age_s < REPLACEMENT_ASSIGN_TIMEOUT_S:
             left.append(move)
         else:
             alone.add(move.slot.service_key)
@@ -168,7 +180,7 @@ def _settle_moves(situation: Situation, run: MovesRun) -> MovesRun:
     )
 
 
-def _has_failed(situation: Situation, item: AssignedTask) -> bool:
+def _has_failed(situation: PlanningContext, item: AssignedTask) -> bool:
     """Return whether a replacement has exited at least once, is unhealthy, or is lost."""
     attempt = situation.attempt(item)
     if attempt is None:

@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from dray.model import ServiceRecord, ServiceRevision, SlotKey, StoreRevision, UpdateOrder
 from dray.names import NodeId, TaskId
-from dray.scheduler.planning.placement.columns.request import Household
+from dray.scheduler.planning.placement.columns.request import ColocationGroup
 from dray.scheduler.store.core.records import (
     CronVerdict,
     JobVerdict,
@@ -95,7 +95,7 @@ class CreateTask:
     reason: ActionReason
     pinned_to: NodeId | None = None
     pins: tuple[VolumeKey, ...] = ()
-    household: Household | None = None
+    household: ColocationGroup | None = None
     among: frozenset[NodeId] | None = None
 
 
@@ -142,7 +142,7 @@ class MoveTask:
     order: UpdateOrder
     pinned_to: NodeId | None = None
     pins: tuple[VolumeKey, ...] = ()
-    household: Household | None = None
+    household: ColocationGroup | None = None
     among: frozenset[NodeId] | None = None
 
 

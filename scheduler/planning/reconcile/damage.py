@@ -17,7 +17,7 @@ from dray.names import NodeId
 from dray.scheduler.store.core.keys import Kind, assignment_key, parse_key, service_key
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["Damage", "damage_of", "has_damaged_assignment", "told_of"]
+__all__ = ["Damage", "damage_of", "describe_damage", "has_damaged_assignment"]
 
 _PROJECT_KINDS: Final = frozenset(
     {
@@ -49,7 +49,7 @@ class Damage:
     projects: Mapping[str, str] = field(default_factory=dict)
     assignments: Mapping[NodeId, StoreRevision] = field(default_factory=dict)
 
-    def hiding(self, snapshot: Snapshot, service: ServiceKey) -> NodeId | None:
+    def node_that_may_hide_tasks(self, snapshot: Snapshot, service: ServiceKey) -> NodeId | None:
         """Return a node whose unreadable assignment may contain tasks of a service, or None."""
         record = snapshot.services.get(service)
         since = snapshot.mod_revisions.get(service_key(service), StoreRevision(0))
@@ -84,7 +84,7 @@ def damage_of(snapshot: Snapshot) -> Damage:
     return Damage(projects, assignments)
 
 
-def told_of(snapshot: Snapshot, key: str) -> str:
+def describe_damage(snapshot: Snapshot, key: str) -> str:
     """Return the reason why a value cannot be read, with its key, for users."""
     why = snapshot.damaged[key]
     return why if key in why else f"{key} cannot be read: {why}"

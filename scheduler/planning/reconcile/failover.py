@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from dray.model import JOB_KINDS, AttemptState, Health, RestartCondition, ServiceKey, ServiceSpec
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
 __all__ = ["FAILOVER_DELAY", "describe_failover_delays", "is_stuck"]
@@ -15,13 +15,13 @@ __all__ = ["FAILOVER_DELAY", "describe_failover_delays", "is_stuck"]
 FAILOVER_DELAY: Final = "(failover delay)"  # ends each note about one
 
 
-def is_stuck(situation: Situation, spec: ServiceSpec, item: AssignedTask) -> bool:
+def is_stuck(situation: PlanningContext, spec: ServiceSpec, item: AssignedTask) -> bool:
     """Return whether a task does not serve, and cannot until its node's Docker Engine responds.
 
     A job or a service without restarts that has started is never stuck: only the engine knows
     whether it has done its work.
     """
-    if not situation.is_engine_away(item.node_id) or situation.has_reported_end(item):
+    if not situation.is_engine_unavailable(item.node_id) or situation.has_reported_end(item):
         return False
     attempt = situation.attempt(item)
     if attempt is None:
@@ -32,7 +32,7 @@ def is_stuck(situation: Situation, spec: ServiceSpec, item: AssignedTask) -> boo
     return not runs_once and attempt.health in (Health.STARTING, Health.UNHEALTHY)
 
 
-def describe_failover_delays(situation: Situation, service: ServiceKey) -> Iterator[str]:
+def describe_failover_delays(situation: PlanningContext, service: ServiceKey) -> Iterator[str]:
     """Yield a sentence for each node that is down, and that the service still waits for."""
     if not situation.snapshot.node_verdicts:
         return  # no node is down, so skip scanning the tasks

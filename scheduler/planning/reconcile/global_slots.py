@@ -15,18 +15,24 @@ from typing import Final
 from dray.model import ServiceKey, ServiceModeKind, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.nodes.core.subnets import subnet_number
-from dray.scheduler.planning.placement.constraints.eligibility import suits
+from dray.scheduler.planning.placement.constraints.eligibility import is_eligible
 from dray.scheduler.planning.reconcile.actions import ActionReason
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
-__all__ = ["awaits_node", "homes_of", "numbers_of_nodes", "outlasts_update", "why_unwanted"]
+__all__ = [
+    "awaits_node",
+    "global_slot_nodes",
+    "global_stop_reason",
+    "node_slot_numbers",
+    "outlasts_update",
+]
 
-NODE_AWAITED_S: Final = 300.0  # after the failover delay; outlasts the restart of a switch
+NODE_RETURN_TIMEOUT_S: Final = 300.0  # after the failover delay; outlasts the restart of a switch
 
 
-def homes_of(
-    situation: Situation,
+def global_slot_nodes(
+    situation: PlanningContext,
     record: ServiceRecord,
     held: Mapping[int, list[AssignedTask]],
     before: ServiceRecord | None = None,
@@ -53,7 +59,7 @@ def homes_of(
     return homes
 
 
-def numbers_of_nodes(situation: Situation) -> set[int]:
+def node_slot_numbers(situation: PlanningContext) -> set[int]:
     """Return the numbers of all registered nodes' slots."""
     range_cidr = situation.snapshot.cluster.range_cidr
     nodes = situation.snapshot.nodes.values()
@@ -61,7 +67,7 @@ def numbers_of_nodes(situation: Situation) -> set[int]:
 
 
 def _should_have_task(
-    situation: Situation, record: ServiceRecord, node_id: NodeId, *, has_task: bool
+    situation: PlanningContext, record: ServiceRecord, node_id: NodeId, *, has_task: bool
 ) -> bool:
     """Return whether a node should have a task; an unknown node keeps what it has."""
     if situation.is_down(node_id) or situation.is_drained(node_id):
@@ -70,12 +76,12 @@ def _should_have_task(
     if observed is None or observed.info is None:
         return has_task
     node = situation.snapshot.nodes[node_id]
-    if not suits(record.spec, node, observed.info, has_task=has_task):
+    if not is_eligible(record.spec, node, observed.info, has_task=has_task):
         return False
     return has_task or situation.accepts_new(node_id)
 
 
-def why_unwanted(situation: Situation, items: list[AssignedTask]) -> ActionReason:
+def global_stop_reason(situation: PlanningContext, items: list[AssignedTask]) -> ActionReason:
     """Return the reason why a slot of a global service must end."""
     node_id = items[0].node_id
     if not situation.is_registered(node_id):
@@ -87,7 +93,7 @@ def why_unwanted(situation: Situation, items: list[AssignedTask]) -> ActionReaso
     return ActionReason.NODE_UNSUITABLE
 
 
-def awaits_node(situation: Situation, runs: ServiceRecord, item: AssignedTask) -> bool:
+def awaits_node(situation: PlanningContext, runs: ServiceRecord, item: AssignedTask) -> bool:
     """Return whether a task stays assigned to a node that is down, to keep running if it returns.
 
     Args:
@@ -102,12 +108,12 @@ def awaits_node(situation: Situation, runs: ServiceRecord, item: AssignedTask) -
         and not item.task.stop
         and situation.is_registered(item.node_id)
         and not situation.is_drained(item.node_id)
-        and situation.same_work(key, item.task.service_revision, runs.revision)
-        and not situation.has_passed(failover_unix_s + NODE_AWAITED_S)
+        and situation.are_revisions_equivalent(key, item.task.service_revision, runs.revision)
+        and not situation.has_passed(failover_unix_s + NODE_RETURN_TIMEOUT_S)
     )
 
 
-def outlasts_update(situation: Situation, runs: ServiceRecord, item: AssignedTask) -> bool:
+def outlasts_update(situation: PlanningContext, runs: ServiceRecord, item: AssignedTask) -> bool:
     """Return whether a task keeps running on a node that the new revision does not use.
 
     That is the case if its own revision would still use the node.
@@ -125,7 +131,7 @@ def outlasts_update(situation: Situation, runs: ServiceRecord, item: AssignedTas
         and record.spec.mode.kind is ServiceModeKind.GLOBAL
         and not item.task.stop
         and not situation.has_reported_end(item)
-        and not situation.same_work(key, record.revision, runs.revision)
+        and not situation.are_revisions_equivalent(key, record.revision, runs.revision)
         and situation.is_registered(item.node_id)
         and _should_have_task(situation, record, item.node_id, has_task=True)
     )

@@ -22,15 +22,15 @@ from dray.model import (
     ServiceRecord,
     SlotKey,
 )
-from dray.scheduler.planning.jobs.runs import free_number, run_of
+from dray.scheduler.planning.jobs.runs import build_run_service, next_run_number
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.jobs.ticks import (
-    AHEAD_MAX_S,
-    LATE_S,
-    Clockwork,
-    Ticks,
+    CLOCK_AHEAD_MAX_S,
+    MISSED_AFTER_S,
+    SchedulePolicy,
+    TickState,
+    advance_ticks,
     is_misdated,
-    next_step,
 )
 from dray.scheduler.planning.reconcile.actions import (
     ActionReason,
@@ -41,17 +41,17 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictDrop,
     VerdictPut,
 )
-from dray.scheduler.planning.reconcile.global_slots import homes_of
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.global_slots import global_slot_nodes
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.run_progress import is_outdated, progress_of
 from dray.scheduler.planning.reconcile.services import ServicePlan, plan_service, subject_of
-from dray.scheduler.planning.reconcile.slots import end_all
+from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
 from dray.scheduler.store.core.records import CronVerdict, JobVerdict, RunVerdict
 
-__all__ = ["RUNS_KEPT", "plan_clock", "plan_run"]
+__all__ = ["RUNS_KEPT", "plan_run", "plan_scheduled_job"]
 
 RUNS_KEPT: Final = 10  # verdicts of each job
-SETTLED_S: Final = 600.0  # this long after an election, the leader's clock is trusted
+CLOCK_SYNC_GRACE_S: Final = 600.0  # this long after an election, the leader's clock is trusted
 STOPPED_EXIT_CODE: Final = 143  # as of a process that ends by SIGTERM
 _NODES_MAX: Final = 100  # nodes that are recorded as having a run's logs
 _REPLACED_REASON: Final = "replaced by the next run"
@@ -62,11 +62,13 @@ _REMOVED_REASON: Final = "its job was removed"
 # ---- scheduled jobs
 
 
-def plan_clock(situation: Situation, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
+def plan_scheduled_job(
+    situation: PlanningContext, key: ServiceKey, record: ServiceRecord
+) -> ServicePlan:
     """Return the plan of a job that has tasks only in its runs."""
     plan = ServicePlan()
     for items in situation.held.get(key, {}).values():  # from before it was such a job
-        plan.ends += end_all(situation, items, ActionReason.NEW_REVISION)
+        plan.ends += stop_or_forget_tasks(situation, items, ActionReason.NEW_REVISION)
     rollout = situation.snapshot.rollouts.get(key)
     if rollout is not None:
         plan.verdicts.append(VerdictDrop(rollout, "only its runs have tasks"))
@@ -86,7 +88,7 @@ def plan_clock(situation: Situation, key: ServiceKey, record: ServiceRecord) -> 
 
 
 def _plan_ticks(
-    situation: Situation, key: ServiceKey, record: ServiceRecord, plan: ServicePlan
+    situation: PlanningContext, key: ServiceKey, record: ServiceRecord, plan: ServicePlan
 ) -> None:
     """Decide what is due. A schedule is counted from when it was applied."""
     dray, now_unix_s = record.spec.dray, situation.now_unix_s
@@ -120,16 +122,16 @@ def _plan_ticks(
 
 
 def _advance_schedule(
-    situation: Situation,
+    situation: PlanningContext,
     record: ServiceRecord,
     schedule: Schedule,
     known: CronVerdict,
     plan: ServicePlan,
-) -> Ticks:
+) -> TickState:
     """Return what becomes of the due ticks, and plan the runs that they start and end."""
     key, dray, now_unix_s = known.service, record.spec.dray, situation.now_unix_s
     runs = situation.runs_of(key)
-    ahead_max_s = LATE_S if situation.observed.is_clock_set_back else AHEAD_MAX_S
+    ahead_max_s = MISSED_AFTER_S if situation.observed.is_clock_set_back else CLOCK_AHEAD_MAX_S
     before = _recover_tick_state(known, runs, now_unix_s + ahead_max_s)
     progress = [progress_of(situation, active, _slots(situation, active)) for active in runs]
     suspects = [
@@ -139,9 +141,9 @@ def _advance_schedule(
     ]
     # A tick is not skipped for runs that it may replace: it waits until they fail again.
     is_awaited = bool(suspects) and len(suspects) == len(runs) and dray.overlap is Overlap.SKIP
-    clockwork = Clockwork(schedule, Overlap.WAIT if is_awaited else dray.overlap, dray.missed)
+    clockwork = SchedulePolicy(schedule, Overlap.WAIT if is_awaited else dray.overlap, dray.missed)
     obstacle = next((state.obstacle for state in progress if state.obstacle), "")
-    ticks = next_step(clockwork, before, now_unix_s, is_busy=bool(runs), obstacle=obstacle)
+    ticks = advance_ticks(clockwork, before, now_unix_s, is_busy=bool(runs), obstacle=obstacle)
     if ticks.waits_unix_s:
         plan.verdicts += [
             _stop_run(active, _SUPERSEDED_REASON)
@@ -149,8 +151,8 @@ def _advance_schedule(
             if state.obstacle or state.retried_unix_s >= ticks.waits_unix_s
         ]
     if ticks.run_unix_s:
-        run = JobRun(key.service, free_number(situation.snapshot, key), ticks.run_unix_s)
-        plan.verdicts.append(RunPut(run_of(record, run, now_unix_s), "scheduled"))
+        run = JobRun(key.service, next_run_number(situation.snapshot, key), ticks.run_unix_s)
+        plan.verdicts.append(RunPut(build_run_service(record, run, now_unix_s), "scheduled"))
     if ticks.ends_run:
         plan.verdicts += _stop_scheduled_runs(runs)
     return ticks
@@ -161,31 +163,31 @@ def _applied_unix_s(record: ServiceRecord, now_unix_s: float) -> float:
 
     A time long ago or in the future is not trusted; the leader's clock is used instead.
     """
-    is_recent = 0.0 <= now_unix_s - record.created_unix_s <= AHEAD_MAX_S
+    is_recent = 0.0 <= now_unix_s - record.created_unix_s <= CLOCK_AHEAD_MAX_S
     return record.created_unix_s if is_recent else now_unix_s
 
 
-def _may_clock_be_behind(situation: Situation, stored: CronVerdict) -> bool:
+def _may_clock_be_behind(situation: PlanningContext, stored: CronVerdict) -> bool:
     """Return whether the leader's clock may be hours behind, as on a host that has just booted.
 
     The alternative is that an earlier leader's clock was ahead. Resetting the schedule too soon
     would repeat old ticks.
     """
     leader, now_unix_s = situation.snapshot.leader, situation.now_unix_s
-    if leader is None or stored.tick_unix_s <= now_unix_s + AHEAD_MAX_S:
+    if leader is None or stored.tick_unix_s <= now_unix_s + CLOCK_AHEAD_MAX_S:
         return False
-    return 0.0 <= now_unix_s - leader.record.since_unix_s < SETTLED_S
+    return 0.0 <= now_unix_s - leader.record.since_unix_s < CLOCK_SYNC_GRACE_S
 
 
 def _recover_tick_state(
     stored: CronVerdict, runs: Iterable[ServiceRecord], latest_unix_s: float
-) -> Ticks:
+) -> TickState:
     """Return the tick state, including ticks for which only the run was committed."""
     due = [run.due_unix_s for record in runs if (run := record.spec.dray.run) is not None]
     made = [due_s for due_s in due if due_s <= latest_unix_s]  # clocks of leaders differ
     until_unix_s = max(stored.tick_unix_s, *made, 0.0)
     waits_unix_s = 0.0 if stored.waits_unix_s in made else stored.waits_unix_s
-    return Ticks(until_unix_s, waits_unix_s, stored.skipped_unix_s, stored.skipped_reason)
+    return TickState(until_unix_s, waits_unix_s, stored.skipped_unix_s, stored.skipped_reason)
 
 
 def _stop_scheduled_runs(runs: Iterable[ServiceRecord]) -> Iterator[VerdictChange]:
@@ -208,7 +210,7 @@ def _stop_run(record: ServiceRecord, reason: str) -> RunPut:
 # ---- runs
 
 
-def plan_run(situation: Situation, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
+def plan_run(situation: PlanningContext, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
     """Plan a run: reconcile it as a job, stop it early, or record its result when it finishes."""
     run = record.spec.dray.run
     assert run is not None, key
@@ -239,14 +241,14 @@ def plan_run(situation: Situation, key: ServiceKey, record: ServiceRecord) -> Se
     return plan
 
 
-def _slots(situation: Situation, record: ServiceRecord) -> Iterable[int]:
+def _slots(situation: PlanningContext, record: ServiceRecord) -> Iterable[int]:
     if record.spec.mode.kind in GLOBAL_KINDS:
         key = ServiceKey(record.project, record.spec.name)
-        return sorted(homes_of(situation, record, situation.held.get(key, {})))
+        return sorted(global_slot_nodes(situation, record, situation.held.get(key, {})))
     return range(1, record.spec.mode.replicas + 1)
 
 
-def _are_slots_known(situation: Situation, record: ServiceRecord) -> bool:
+def _are_slots_known(situation: PlanningContext, record: ServiceRecord) -> bool:
     """Return whether every slot of a run is known: of a global one, every node is."""
     if record.spec.mode.kind not in GLOBAL_KINDS:
         return True
@@ -254,7 +256,7 @@ def _are_slots_known(situation: Situation, record: ServiceRecord) -> bool:
     return all(node and (node.info or node.condition is NodeCondition.DOWN) for node in nodes)
 
 
-def _stopped_verdict(situation: Situation, slot: SlotKey, why: str) -> JobVerdict:
+def _stopped_verdict(situation: PlanningContext, slot: SlotKey, why: str) -> JobVerdict:
     """Return the result of a slot that is ended early; its task is told to stop after that."""
     record = situation.snapshot.services[slot.service_key]
     items = situation.held.get(slot.service_key, {}).get(slot.slot, [])
@@ -271,7 +273,7 @@ def _stopped_verdict(situation: Situation, slot: SlotKey, why: str) -> JobVerdic
 
 
 def _record_run_history(
-    situation: Situation, record: ServiceRecord, run: JobRun, ends: list[JobVerdict]
+    situation: PlanningContext, record: ServiceRecord, run: JobRun, ends: list[JobVerdict]
 ) -> Iterator[VerdictChange]:
     """Yield a run's result, and the deletion of the oldest results beyond `RUNS_KEPT`."""
     job = ServiceKey(record.project, run.job)

@@ -16,11 +16,11 @@ from dray.scheduler.planning.reconcile.actions import ActionReason
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.records import MovesRecord
 
-__all__ = ["Leaving", "leaving_tasks", "moving_slots"]
+__all__ = ["Departure", "leaving_tasks", "moving_slots"]
 
 
 @dataclass(frozen=True, slots=True)
-class Leaving:
+class Departure:
     """Why a task leaves its node, and where its successor goes; None: it gets none."""
 
     reason: ActionReason
@@ -36,7 +36,7 @@ def leaving_tasks(
     moves: MovesRecord | None,
     held: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]],
     has_ended: Callable[[AssignedTask], bool],
-) -> dict[TaskId, Leaving]:
+) -> dict[TaskId, Departure]:
     """Return the tasks that leave their nodes.
 
     Args:
@@ -44,7 +44,7 @@ def leaving_tasks(
         held: The assigned tasks.
         has_ended: Returns whether a task is over.
     """
-    leaving: dict[TaskId, Leaving] = {}
+    leaving: dict[TaskId, Departure] = {}
     for move in moves.run.moves if moves and moves.run else ():
         items = held.get(move.slot.service_key, {}).get(move.slot.slot, ())
         live = [item for item in items if not item.task.stop]
@@ -52,7 +52,7 @@ def leaving_tasks(
             continue
         if move.is_given_up:
             others = (item.task.task_id for item in live if item.task.task_id != move.task_id)
-            leaving.update(dict.fromkeys(others, Leaving(ActionReason.MOVE_FAILED)))
+            leaving.update(dict.fromkeys(others, Departure(ActionReason.MOVE_FAILED)))
         else:
-            leaving[move.task_id] = Leaving(ActionReason.REBALANCED, move.to_node)
+            leaving[move.task_id] = Departure(ActionReason.REBALANCED, move.to_node)
     return leaving

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from dray.model import ServiceKey, ServiceRevision
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.slots import must_leave_node
 from dray.scheduler.planning.rollout import RolloutStep, SlotView
@@ -46,7 +46,7 @@ class Fallback:
 
 
 def find_fallback(
-    situation: Situation, key: ServiceKey, step: RolloutStep, views: Mapping[int, SlotView]
+    situation: PlanningContext, key: ServiceKey, step: RolloutStep, views: Mapping[int, SlotView]
 ) -> Fallback:
     """Return the slots of a paused update that must not get another task of its target."""
     fallback = Fallback()
@@ -61,14 +61,14 @@ def find_fallback(
         item.task.service_revision
         for items in live.values()
         for item in items
-        if situation.serves(item) and not situation.does_work(item, step.target)
+        if situation.serves(item) and not situation.matches_revision(item, step.target)
     )
     serving = max(earlier, default=None)
     failed_slots = frozenset(step.verdict.failed_slots)
     for number, items in live.items():
         view = views[number]
         revision = view.old or (serving if number in failed_slots else None)
-        new = [item for item in items if situation.does_work(item, step.target)]
+        new = [item for item in items if situation.matches_revision(item, step.target)]
         if revision is None or view.is_well or not new:
             continue
         is_known = situation.snapshot.service_revision(key, revision) is not None

@@ -36,16 +36,16 @@ from dray.scheduler.planning.reconcile.actions import (
     RunDrop,
     VerdictChange,
 )
-from dray.scheduler.planning.reconcile.data.households import Households
-from dray.scheduler.planning.reconcile.data.stale_guard import StaleGuard
+from dray.scheduler.planning.reconcile.data.colocation_groups import ColocationGroups
+from dray.scheduler.planning.reconcile.data.stale_guard import StaleCopyGuard
 from dray.scheduler.planning.reconcile.inputs.observed import Observed
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-from dray.scheduler.planning.reconcile.jobs import plan_clock, plan_run
-from dray.scheduler.planning.reconcile.project_removal import removed_projects
+from dray.scheduler.planning.reconcile.jobs import plan_run, plan_scheduled_job
+from dray.scheduler.planning.reconcile.project_removal import plan_project_removals
 from dray.scheduler.planning.reconcile.services import ServicePlan, plan_service, subject_of
-from dray.scheduler.planning.reconcile.slots import end_all
-from dray.scheduler.planning.reconcile.verdicts import loose_ends, verdict_key
+from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
+from dray.scheduler.planning.reconcile.verdicts import housekeeping_changes, verdict_key
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["Scope", "reconcile"]
@@ -86,12 +86,12 @@ def reconcile(
         is left alone, and what waits for what.
     """
     held = None if scope is None else scope.held
-    situation = Situation(snapshot, observed, now_unix_s, ids, held)
+    situation = PlanningContext(snapshot, observed, now_unix_s, ids, held)
     desired, removed_services = _services_in_scope(
         situation, None if scope is None else scope.services
     )
-    colocation = Households(situation, desired)
-    guard = StaleGuard(situation)
+    colocation = ColocationGroups(situation, desired)
+    guard = StaleCopyGuard(situation)
     unreadable = situation.damage.projects
     stops: list[Action] = []
     starts: list[Action] = []
@@ -120,10 +120,10 @@ def reconcile(
         if key.project in unreadable:
             continue
         for items in situation.held[key].values():
-            stops += end_all(situation, items, ActionReason.SERVICE_REMOVED)
+            stops += stop_or_forget_tasks(situation, items, ActionReason.SERVICE_REMOVED)
     stops.sort(key=lambda action: action.slot)
-    verdicts += loose_ends(situation)
-    removed = removed_projects(situation)
+    verdicts += housekeeping_changes(situation)
+    removed = plan_project_removals(situation)
     verdicts += removed.verdicts
     return Plan(
         snapshot.revision,
@@ -137,17 +137,21 @@ def reconcile(
     )
 
 
-def _plan_by_kind(situation: Situation, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
+def _plan_by_kind(
+    situation: PlanningContext, key: ServiceKey, record: ServiceRecord
+) -> ServicePlan:
     if record.spec.dray.run is not None:
         return plan_run(situation, key, record)
     if record.spec.dray.schedule:
-        return plan_clock(situation, key, record)
+        return plan_scheduled_job(situation, key, record)
     return plan_service(situation, key, record)
 
 
-def _skip_possibly_assigned_slots(situation: Situation, key: ServiceKey, plan: ServicePlan) -> None:
+def _skip_possibly_assigned_slots(
+    situation: PlanningContext, key: ServiceKey, plan: ServicePlan
+) -> None:
     """Drop new tasks for slots that may have one on a node whose assignment cannot be read."""
-    node_id = situation.damage.hiding(situation.snapshot, key)
+    node_id = situation.damage.node_that_may_hide_tasks(situation.snapshot, key)
     held = situation.held.get(key, {})
     if node_id is None:
         return
@@ -164,7 +168,7 @@ def _skip_possibly_assigned_slots(situation: Situation, key: ServiceKey, plan: S
 
 
 def _services_in_scope(
-    situation: Situation, services: frozenset[ServiceKey] | None
+    situation: PlanningContext, services: frozenset[ServiceKey] | None
 ) -> tuple[list[ServiceKey], list[ServiceKey]]:
     """Return the services to plan, and removed services that still have tasks."""
     desired, held = situation.snapshot.services, situation.held

@@ -16,7 +16,7 @@ from typing import Final
 
 from dray.anonymous_volumes import parse_anonymous_key
 from dray.names import NodeId
-from dray.scheduler.planning.catch import attempted
+from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.planning.reconcile.actions import (
     Failure,
     Note,
@@ -26,19 +26,19 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictPut,
     VolumeRemoval,
 )
-from dray.scheduler.planning.reconcile.data.copies import current_copy, is_gone
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.data.copies import current_copy, is_copy_gone
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
-from dray.templates.swarm import could_be, has_placeholders
+from dray.templates.swarm import could_expand_to, has_placeholders
 
-__all__ = ["AGAIN_S", "Removed", "removed_projects"]
+__all__ = ["VOLUME_REMOVAL_RETRY_S", "ProjectRemovals", "plan_project_removals"]
 
-AGAIN_S: Final = 5.0  # how often a node is told to remove a volume
+VOLUME_REMOVAL_RETRY_S: Final = 5.0  # how often a node is told to remove a volume
 NAMES_MAX: Final = 1_000  # of one message
 
 
 @dataclass(slots=True)
-class Removed:
+class ProjectRemovals:
     """The parts of a plan that concern removed projects."""
 
     verdicts: list[VerdictChange] = field(default_factory=list)
@@ -47,9 +47,9 @@ class Removed:
     failures: list[Failure] = field(default_factory=list)
 
 
-def removed_projects(situation: Situation) -> Removed:
+def plan_project_removals(situation: PlanningContext) -> ProjectRemovals:
     """Plan the deletion of all removed projects that have no tasks left."""
-    removals = Removed()
+    removals = ProjectRemovals()
     in_use: set[str] | None = None
     for name, project in sorted(situation.snapshot.projects.items()):
         if not project.is_removing:
@@ -58,13 +58,15 @@ def removed_projects(situation: Situation) -> Removed:
             in_use = {key.project for key in (*situation.held, *situation.snapshot.services)}
         if name in in_use or name in situation.damage.projects:
             continue
-        error = attempted(partial(_remove, situation, name, project, removals))
+        error = call_catching_errors(partial(_remove, situation, name, project, removals))
         if error is not None:
             removals.failures.append(Failure(name, error))
     return removals
 
 
-def _remove(situation: Situation, name: str, project: ProjectRecord, removals: Removed) -> None:
+def _remove(
+    situation: PlanningContext, name: str, project: ProjectRecord, removals: ProjectRemovals
+) -> None:
     pins = [pin for key, pin in situation.snapshot.volume_pins.items() if key.project == name]
     templates = _templates(project) if project.remove_volumes else {}
     doomed = (
@@ -84,7 +86,7 @@ def _remove(situation: Situation, name: str, project: ProjectRecord, removals: R
         where = ", ".join(sorted(situation.node_name(node_id) for node_id in {*left, *away}))
         removals.notes.append(Note(name, f"is removed once its volumes are removed from {where}"))
     if left:
-        situation.wake_at(situation.now_unix_s + AGAIN_S)
+        situation.wake_at(situation.now_unix_s + VOLUME_REMOVAL_RETRY_S)
     elif not away:
         changes: list[VerdictChange] = []
         for pin in sorted(pins, key=lambda entry: entry.volume) if project.remove_volumes else ():
@@ -95,11 +97,13 @@ def _remove(situation: Situation, name: str, project: ProjectRecord, removals: R
 
 def _is_to_be_removed(pin: VolumePin, doomed: frozenset[str], templates: Mapping[str, str]) -> bool:
     return pin.volume in doomed or any(
-        could_be(template, pin.volume) for template in templates.values()
+        could_expand_to(template, pin.volume) for template in templates.values()
     )
 
 
-def _pin_changes(situation: Situation, pin: VolumePin, *, is_doomed: bool) -> list[VerdictChange]:
+def _pin_changes(
+    situation: PlanningContext, pin: VolumePin, *, is_doomed: bool
+) -> list[VerdictChange]:
     """Return the change of a pin after the project's volumes were removed.
 
     It stays while a copy may be left on a node that is away, so that no service resumes on it.
@@ -108,7 +112,7 @@ def _pin_changes(situation: Situation, pin: VolumePin, *, is_doomed: bool) -> li
     copies = list(pin.stale_copies)
     if is_doomed and pin.is_made and not situation.is_registered(pin.node_id):
         copies.append(current_copy(snapshot, pin))
-    left = tuple(copy for copy in copies if not is_gone(snapshot, nodes, pin.volume, copy))
+    left = tuple(copy for copy in copies if not is_copy_gone(snapshot, nodes, pin.volume, copy))
     if not left:
         return [VerdictDrop(pin, "project removed with its volumes")]
     marked = replace(pin, is_made=False, is_given_up=False, is_removed=True, stale_copies=left)
@@ -126,7 +130,7 @@ def _templates(project: ProjectRecord) -> dict[str, str]:
 
 
 def _volumes_to_remove(
-    situation: Situation, name: str, project: ProjectRecord, templates: Mapping[str, str]
+    situation: PlanningContext, name: str, project: ProjectRecord, templates: Mapping[str, str]
 ) -> frozenset[str]:
     """Return the names of the Docker volumes that are removed with a project."""
     kept = {
@@ -142,13 +146,17 @@ def _volumes_to_remove(
             volume
             for volume, (owner, key) in node.volume_keys.items()
             if owner == name
-            and (could_be(templates[key], volume) if key in templates else parse_anonymous_key(key))
+            and (
+                could_expand_to(templates[key], volume)
+                if key in templates
+                else parse_anonymous_key(key)
+            )
         }
     return frozenset(declared - kept)
 
 
 def _remaining_volumes(
-    situation: Situation, doomed: frozenset[str]
+    situation: PlanningContext, doomed: frozenset[str]
 ) -> Iterator[tuple[NodeId, frozenset[str]]]:
     """Yield the nodes that still have some of the volumes, with those."""
     if doomed:
@@ -157,7 +165,7 @@ def _remaining_volumes(
                 yield node_id, names
 
 
-def _is_volume_state_unknown(situation: Situation, pin: VolumePin) -> bool:
+def _is_volume_state_unknown(situation: PlanningContext, pin: VolumePin) -> bool:
     """Return whether it is unknown if a node still has the volume that was pinned to it."""
     node = situation.node(pin.node_id)
     is_known = node is not None and node.has_all_volumes

@@ -9,12 +9,12 @@ from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
 
-__all__ = ["with_served_origin"]
+__all__ = ["with_safe_rollback_target"]
 
 _SEARCHED_MAX = 1_000  # revision numbers, back from the one that is replaced
 
 
-def with_served_origin(snapshot: Snapshot, rollout: RolloutVerdict) -> RolloutVerdict:
+def with_safe_rollback_target(snapshot: Snapshot, rollout: RolloutVerdict) -> RolloutVerdict:
     """Return a rollout that goes back to the last revision that served, if its origin has failed.
 
     A canary keeps its origin: those tasks get the rest of the traffic.

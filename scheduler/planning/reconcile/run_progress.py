@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.model import AttemptState, NodeCondition, ServiceKey, ServiceRecord, SlotKey
-from dray.scheduler.planning.reconcile.inputs.situation import AssignedTask, Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import AssignedTask, PlanningContext
 
 __all__ = ["START_GRACE_S", "RunProgress", "is_outdated", "progress_of"]
 
@@ -43,7 +43,9 @@ def is_outdated(record: ServiceRecord, job: ServiceRecord) -> bool:
     return record.created_unix_s < job.created_unix_s
 
 
-def progress_of(situation: Situation, record: ServiceRecord, slots: Iterable[int]) -> RunProgress:
+def progress_of(
+    situation: PlanningContext, record: ServiceRecord, slots: Iterable[int]
+) -> RunProgress:
     """Return whether a run is making progress; one that is being stopped is not stuck.
 
     Args:
@@ -87,7 +89,7 @@ def progress_of(situation: Situation, record: ServiceRecord, slots: Iterable[int
     return RunProgress(f"run {run.number} is stuck: {reason}")
 
 
-def _is_known(situation: Situation, task: AssignedTask) -> bool:
+def _is_known(situation: PlanningContext, task: AssignedTask) -> bool:
     """Return whether a task is unfinished, and its node still reports on it."""
     node = situation.node(task.node_id)
     is_connected = node is not None and node.condition in _CONNECTED

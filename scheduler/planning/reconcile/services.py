@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dray.compose.checks.engine import only_one
+from dray.compose.checks.engine import stop_first_reason
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
@@ -36,39 +36,54 @@ from dray.scheduler.planning.reconcile.actions import (
 )
 from dray.scheduler.planning.reconcile.data.volumes import (
     Pinning,
-    nodes_with,
-    own_data,
+    nodes_with_network_data,
+    per_slot_pinnings,
     pinning_of,
     volume_keys,
 )
 from dray.scheduler.planning.reconcile.failover import describe_failover_delays
 from dray.scheduler.planning.reconcile.global_slots import (
     awaits_node,
-    homes_of,
-    numbers_of_nodes,
+    global_slot_nodes,
+    global_stop_reason,
+    node_slot_numbers,
     outlasts_update,
-    why_unwanted,
 )
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.inputs.traffic import traffic_of
 from dray.scheduler.planning.reconcile.limits.addresses import foreign_addresses
+from dray.scheduler.planning.reconcile.limits.capacity_bound import (
+    TASK_BOUND_MIN,
+    task_capacity_bound,
+)
 from dray.scheduler.planning.reconcile.limits.dependencies import unmet_dependency, unmet_for_update
-from dray.scheduler.planning.reconcile.limits.disruption_budget import held_back
-from dray.scheduler.planning.reconcile.limits.room_at_most import FEW, room_at_most
+from dray.scheduler.planning.reconcile.limits.disruption_budget import slots_over_budget
 from dray.scheduler.planning.reconcile.limits.scale_down import find_stand_ins
-from dray.scheduler.planning.reconcile.limits.singletons import waits_of_singleton
+from dray.scheduler.planning.reconcile.limits.singletons import singleton_wait_messages
 from dray.scheduler.planning.reconcile.paused_updates import find_fallback
-from dray.scheduler.planning.reconcile.rollback_target import with_served_origin
-from dray.scheduler.planning.reconcile.slots import Slot, WellSlots, end_all, first_task, plan_slot
-from dray.scheduler.planning.rollout import GOING, RolloutStep, SlotView, advance, target_of
+from dray.scheduler.planning.reconcile.rollback_target import with_safe_rollback_target
+from dray.scheduler.planning.reconcile.slots import (
+    Slot,
+    SteadySlotCheck,
+    first_task,
+    plan_slot,
+    stop_or_forget_tasks,
+)
+from dray.scheduler.planning.rollout import (
+    ACTIVE_ROLLOUT_STATES,
+    RolloutStep,
+    SlotView,
+    advance_rollout,
+    target_revision,
+)
 from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
 from dray.views import RolloutState
 
 __all__ = ["ServicePlan", "plan_service", "subject_of"]
 
-_UNFINISHED_ROLLOUT_STATES: Final = GOING | {RolloutState.PAUSED}
-RECOVERED_AFTER_S: Final = 60.0  # a paused update is over once its tasks have run this long
+_UNFINISHED_ROLLOUT_STATES: Final = ACTIVE_ROLLOUT_STATES | {RolloutState.PAUSED}
+ROLLOUT_RECOVERY_S: Final = 60.0  # a paused update is over once its tasks have run this long
 _NOT_STARTED_EXIT_CODE: Final = (
     125  # Docker's own exit code for a container that could not be started
 )
@@ -95,7 +110,7 @@ def subject_of(key: ServiceKey) -> str:
     return f"{key.project}/{key.service}"
 
 
-def plan_service(situation: Situation, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
+def plan_service(situation: PlanningContext, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
     """Return the plan of a service.
 
     Args:
@@ -108,16 +123,16 @@ def plan_service(situation: Situation, key: ServiceKey, record: ServiceRecord) -
     waits = unmet_dependency(situation, record)
     if waits:
         plan.notes.append(Note(subject_of(key), waits))
-    describe = waits_of_singleton if record.spec.dray.singleton else describe_failover_delays
+    describe = singleton_wait_messages if record.spec.dray.singleton else describe_failover_delays
     plan.notes += [Note(subject_of(key), why) for why in describe(situation, key)]
     is_global = record.spec.mode.kind in GLOBAL_KINDS
     # The revision that tasks are updated to decides where they may be, and where their data is.
     rollout = _carry_over_rollout(situation, record, situation.snapshot.rollouts.get(key))
-    runs = situation.snapshot.service_revision(key, target_of(record, rollout)) or record
+    runs = situation.snapshot.service_revision(key, target_revision(record, rollout)) or record
     before = _revision_before_pause(situation, record, rollout)
     if is_global:
         placed = _latest_equivalent(situation, key, runs.revision, record.revision) or runs
-        homes = homes_of(situation, placed, held, before)
+        homes = global_slot_nodes(situation, placed, held, before)
         pinning = Pinning()
         wanted: dict[int, NodeId | None] = dict(homes)
     else:
@@ -125,7 +140,7 @@ def plan_service(situation: Situation, key: ServiceKey, record: ServiceRecord) -
             situation, key, runs.spec, [item for items in held.values() for item in items]
         )
         wanted = dict.fromkeys(range(1, record.spec.mode.replicas + 1), pinning.node_id)
-    per_slot = {} if is_global else own_data(situation, key, runs.spec, wanted, held)
+    per_slot = {} if is_global else per_slot_pinnings(situation, key, runs.spec, wanted, held)
     wanted |= {
         number: data.node_id for number, data in per_slot.items() if data.node_id is not None
     }
@@ -140,7 +155,7 @@ def plan_service(situation: Situation, key: ServiceKey, record: ServiceRecord) -
         spec=runs.spec,
         pins=pinning.pins,
         waits_for_node=True,
-        may_begin=not waits and not pinning.is_torn,
+        may_begin=not waits and not pinning.is_unsatisfiable,
         is_shared=any(data.is_shared for data in pinnings),
     )
     if record.spec.mode.kind in JOB_KINDS:
@@ -163,12 +178,12 @@ def _with_per_slot_pins(
     for action in begins:
         assert isinstance(action, CreateTask | MoveTask), action
         data = per_slot.get(action.slot.slot, Pinning())
-        if not data.is_torn:
+        if not data.is_unsatisfiable:
             yield replace(action, pins=(*action.pins, *data.pins))
 
 
 def _stop_surplus_tasks(
-    situation: Situation,
+    situation: PlanningContext,
     record: ServiceRecord,
     runs: ServiceRecord,
     wanted: Mapping[int, NodeId | None],
@@ -196,12 +211,16 @@ def _stop_surplus_tasks(
     for items in unwanted:
         if is_global:
             stay |= {item.task.task_id for item in items if awaits_node(situation, runs, item)}
-        reason = why_unwanted(situation, items) if is_global else ActionReason.SCALED_DOWN
+        reason = global_stop_reason(situation, items) if is_global else ActionReason.SCALED_DOWN
         leaving = [item for item in items if item.task.task_id not in stay]
-        plan.ends += end_all(situation, leaving, reason, is_singleton=record.spec.dray.singleton)
+        plan.ends += stop_or_forget_tasks(
+            situation, leaving, reason, is_singleton=record.spec.dray.singleton
+        )
 
 
-def _serves_anywhere(situation: Situation, runs: ServiceRecord, wanted: Iterable[int]) -> bool:
+def _serves_anywhere(
+    situation: PlanningContext, runs: ServiceRecord, wanted: Iterable[int]
+) -> bool:
     """Return whether a task of a revision has served for `monitor_s` on a wanted slot."""
     key = ServiceKey(runs.project, runs.spec.name)
     held = situation.held.get(key, {})
@@ -210,7 +229,7 @@ def _serves_anywhere(situation: Situation, runs: ServiceRecord, wanted: Iterable
         for number in wanted
         for item in held.get(number, [])
         if situation.serves(item)
-        and situation.same_work(key, item.task.service_revision, runs.revision)
+        and situation.are_revisions_equivalent(key, item.task.service_revision, runs.revision)
         and (attempt := situation.attempt(item)) is not None
     ]
     if not began:
@@ -226,7 +245,7 @@ def _serves_anywhere(situation: Situation, runs: ServiceRecord, wanted: Iterable
 
 
 def _plan_long_running(
-    situation: Situation,
+    situation: PlanningContext,
     record: ServiceRecord,
     stored: RolloutVerdict | None,
     base: Slot,
@@ -238,14 +257,14 @@ def _plan_long_running(
 ) -> None:
     key = base.key.service_key
     held = situation.held.get(key, {})
-    views = _slot_views(situation, key, target_of(record, stored), wanted, stored)
+    views = _slot_views(situation, key, target_revision(record, stored), wanted, stored)
     if stored is not None and stored.state is RolloutState.PAUSED:
         stored = None if _has_recovered(situation, record, views, held) else stored
     blocker = _rollback_blocker(situation, key, stored) if stored is not None else ""
-    is_update = _has_outdated_tasks(situation, key, target_of(record, stored), views)
+    is_update = _has_outdated_tasks(situation, key, target_revision(record, stored), views)
     awaits = unmet_for_update(situation, record) if is_update else ""
     traffic = traffic_of(situation, record)
-    step = advance(
+    step = advance_rollout(
         record,
         stored,
         views,
@@ -270,7 +289,11 @@ def _plan_long_running(
         order=record.spec.rollback.order if is_restoring else base.order,
         replaces_for=ActionReason.ROLLED_BACK if is_back else ActionReason.NEW_REVISION,
     )
-    if plan.is_rolling and base.order is UpdateOrder.START_FIRST and (why := only_one(record.spec)):
+    if (
+        plan.is_rolling
+        and base.order is UpdateOrder.START_FIRST
+        and (why := stop_first_reason(record.spec))
+    ):
         base = replace(base, order=UpdateOrder.STOP_FIRST)
         plan.notes.append(Note(subject_of(key), f"the update stops old tasks first: {why}"))
     if step.beside is not None:
@@ -282,7 +305,7 @@ def _plan_long_running(
     elif awaits and not is_back and step.verdict is not None:  # new slots get the old revision
         before = before or situation.snapshot.service_revision(key, step.verdict.from_revision)
     fallback = find_fallback(situation, key, step, views)
-    plan.ends += end_all(
+    plan.ends += stop_or_forget_tasks(
         situation, fallback.failed, ActionReason.ROLLED_BACK, is_singleton=base.is_singleton
     )
     held = fallback.without_failed(held)
@@ -291,7 +314,7 @@ def _plan_long_running(
 
 
 def _plan_canary_slots(
-    situation: Situation,
+    situation: PlanningContext,
     record: ServiceRecord,
     base: Slot,
     wanted: dict[int, NodeId | None],
@@ -313,12 +336,14 @@ def _plan_canary_slots(
     for number in wanted:
         for item in held.get(number, []):
             revision = item.task.service_revision
-            if number in step.beside and situation.same_work(key, revision, step.target):
+            if number in step.beside and situation.are_revisions_equivalent(
+                key, revision, step.target
+            ):
                 new.setdefault(number, []).append(item)
-            elif situation.same_work(key, revision, before.revision):
+            elif situation.are_revisions_equivalent(key, revision, before.revision):
                 old.setdefault(number, []).append(item)
             else:
-                plan.ends += end_all(situation, [item], ActionReason.NEW_REVISION)
+                plan.ends += stop_or_forget_tasks(situation, [item], ActionReason.NEW_REVISION)
     has_old, has_new = set(_live_task_by_slot(old)), set(_live_task_by_slot(new))
     # Where both tasks did not fit, the old one was stopped to make space, and does not come back.
     lacking = sorted(wanted.keys() - has_old - has_new)
@@ -361,7 +386,7 @@ def _live_task_by_slot(held: Mapping[int, list[AssignedTask]]) -> dict[int, Assi
 
 
 def _start_alongside(
-    situation: Situation,
+    situation: PlanningContext,
     slot: Slot,
     item: AssignedTask,
     reason: ActionReason,
@@ -381,7 +406,9 @@ def _start_alongside(
     )
 
 
-def _needs_canary(situation: Situation, record: ServiceRecord, last: RolloutVerdict | None) -> bool:
+def _needs_canary(
+    situation: PlanningContext, record: ServiceRecord, last: RolloutVerdict | None
+) -> bool:
     """Return whether an update introduces an unproven revision, which calls for a canary.
 
     A revert is proven, and so is a mere restart, unless its own update is unfinished.
@@ -391,11 +418,11 @@ def _needs_canary(situation: Situation, record: ServiceRecord, last: RolloutVerd
     if last is None or last.state is RolloutState.COMPLETED:
         return not record.is_restart
     key = ServiceKey(record.project, record.spec.name)
-    return not situation.same_work(key, last.from_revision, record.revision)
+    return not situation.are_revisions_equivalent(key, last.from_revision, record.revision)
 
 
 def _are_old_revisions_kept(
-    situation: Situation, key: ServiceKey, views: Mapping[int, SlotView]
+    situation: PlanningContext, key: ServiceKey, views: Mapping[int, SlotView]
 ) -> bool:
     """Return whether the revisions of the tasks to be replaced are still stored."""
     olds = {view.old for view in views.values() if view.old is not None}
@@ -403,18 +430,21 @@ def _are_old_revisions_kept(
 
 
 def _has_outdated_tasks(
-    situation: Situation, key: ServiceKey, target: ServiceRevision, views: Mapping[int, SlotView]
+    situation: PlanningContext,
+    key: ServiceKey,
+    target: ServiceRevision,
+    views: Mapping[int, SlotView],
 ) -> bool:
     """Return whether a service has a live task of another revision, or only such tasks."""
     if any(view.old is not None for view in views.values()):
         return True
     held = situation.held.get(key, {}) if views else {}
     tasks = [item for items in held.values() for item in items]
-    return bool(tasks) and not any(situation.does_work(item, target) for item in tasks)
+    return bool(tasks) and not any(situation.matches_revision(item, target) for item in tasks)
 
 
 def _plan_slots(
-    situation: Situation,
+    situation: PlanningContext,
     record: ServiceRecord,
     base: Slot,
     wanted: dict[int, NodeId | None],
@@ -432,7 +462,7 @@ def _plan_slots(
     key = base.key.service_key
     spec = base.spec
     assert spec is not None, key
-    stay = held_back(situation, record.spec.dray.unavailable_max, wanted, held)
+    stay = slots_over_budget(situation, record.spec.dray.unavailable_max, wanted, held)
     if stay:
         message = f"{len(stay)} of its tasks wait before leaving drained nodes (unavailable_max)"
         plan.notes.append(Note(subject_of(key), message))
@@ -442,7 +472,7 @@ def _plan_slots(
             "its data is on a network file system that no other node has mounted: its tasks stay"
         )
         plan.notes.append(Note(subject_of(key), message))
-    steady = WellSlots(situation, spec, target)
+    steady = SteadySlotCheck(situation, spec, target)
     budget = _new_task_limit(situation, record, wanted, held, plan)
     first = min(wanted, default=0)
     own_homes: dict[ServiceRevision, NodeId | None] = {}  # of tasks that keep their revision
@@ -486,7 +516,7 @@ def _plan_slots(
 
 
 def _new_task_limit(
-    situation: Situation,
+    situation: PlanningContext,
     record: ServiceRecord,
     wanted: Collection[int],
     held: Mapping[int, list[AssignedTask]],
@@ -498,9 +528,9 @@ def _new_task_limit(
     """
     vacant = sum(not held.get(number) for number in wanted)
     project = situation.snapshot.projects.get(record.project)
-    if vacant <= FEW or (project is not None and project.spec.gang):
+    if vacant <= TASK_BOUND_MIN or (project is not None and project.spec.gang):
         return vacant
-    bound = room_at_most(situation, record.spec)
+    bound = task_capacity_bound(situation, record.spec)
     if vacant > bound:
         message = (
             f"{vacant - bound} of its {len(wanted)} replicas are not tried yet: the nodes "
@@ -511,7 +541,10 @@ def _new_task_limit(
 
 
 def _is_held_by_mounts(
-    situation: Situation, key: ServiceKey, spec: ServiceSpec, held: Mapping[int, list[AssignedTask]]
+    situation: PlanningContext,
+    key: ServiceKey,
+    spec: ServiceSpec,
+    held: Mapping[int, list[AssignedTask]],
 ) -> bool:
     """Return whether tasks must stay on a node because no other one has mounted their data."""
     leaving = [
@@ -524,14 +557,14 @@ def _is_held_by_mounts(
     ]
     for number in leaving:
         keys = (*volume_keys(situation, key, spec), *volume_keys(situation, key, spec, number))
-        nodes = nodes_with(situation, keys)
+        nodes = nodes_with_network_data(situation, keys)
         if nodes is not None and not any(map(situation.accepts_new, nodes)):
             return True
     return False
 
 
 def _revision_before_pause(
-    situation: Situation, record: ServiceRecord, rollout: RolloutVerdict | None
+    situation: PlanningContext, record: ServiceRecord, rollout: RolloutVerdict | None
 ) -> ServiceRecord | None:
     """Return the revision of a global service from before a stopped update, or None.
 
@@ -549,7 +582,7 @@ def _revision_before_pause(
 
 
 def _latest_equivalent(
-    situation: Situation, key: ServiceKey, revision: ServiceRevision, newest: ServiceRevision
+    situation: PlanningContext, key: ServiceKey, revision: ServiceRevision, newest: ServiceRevision
 ) -> ServiceRecord | None:
     """Return the last record before the newest one with the same tasks as an earlier revision.
 
@@ -557,12 +590,14 @@ def _latest_equivalent(
     """
     for number in range(newest - 1, revision - 1, -1):
         record = situation.snapshot.service_revision(key, ServiceRevision(number))
-        if record is not None and situation.same_work(key, record.revision, revision):
+        if record is not None and situation.are_revisions_equivalent(
+            key, record.revision, revision
+        ):
             return record
     return None
 
 
-def _is_fully_rolled_out(situation: Situation, record: ServiceRecord) -> bool:
+def _is_fully_rolled_out(situation: PlanningContext, record: ServiceRecord) -> bool:
     """Return whether all tasks of a service run a revision, and one has done so for long."""
     key = ServiceKey(record.project, record.spec.name)
     live = [
@@ -574,26 +609,30 @@ def _is_fully_rolled_out(situation: Situation, record: ServiceRecord) -> bool:
     return any(
         situation.serves(item) and _is_stable(situation, record, item) for item in live
     ) and all(
-        situation.same_work(key, item.task.service_revision, record.revision) for item in live
+        situation.are_revisions_equivalent(key, item.task.service_revision, record.revision)
+        for item in live
     )
 
 
-def _is_stable(situation: Situation, record: ServiceRecord, item: AssignedTask) -> bool:
+def _is_stable(situation: PlanningContext, record: ServiceRecord, item: AssignedTask) -> bool:
     """Return whether a task has run for long, unlike one that fails again and again."""
-    since_unix_s = situation.now_unix_s - max(record.spec.update.monitor_s, RECOVERED_AFTER_S)
+    since_unix_s = situation.now_unix_s - max(record.spec.update.monitor_s, ROLLOUT_RECOVERY_S)
     attempt = situation.attempt(item)
     return attempt is not None and attempt.started_unix_s <= since_unix_s
 
 
 def _data_node(
-    situation: Situation, key: ServiceKey, spec: ServiceSpec, held: Mapping[int, list[AssignedTask]]
+    situation: PlanningContext,
+    key: ServiceKey,
+    spec: ServiceSpec,
+    held: Mapping[int, list[AssignedTask]],
 ) -> NodeId | None:
     tasks = [item for items in held.values() for item in items]
     return pinning_of(situation, key, spec, tasks).node_id
 
 
 def _carry_over_rollout(
-    situation: Situation, record: ServiceRecord, known: RolloutVerdict | None
+    situation: PlanningContext, record: ServiceRecord, known: RolloutVerdict | None
 ) -> RolloutVerdict | None:
     """Return a service's rollout with the newest revision as its target, if that continues it.
 
@@ -606,9 +645,9 @@ def _carry_over_rollout(
     key = ServiceKey(record.project, record.spec.name)
     before = situation.snapshot.service_revision(key, known.to_revision)
     if known.state is RolloutState.RUNNING:
-        is_same = situation.same_work(key, known.to_revision, record.revision)
+        is_same = situation.are_revisions_equivalent(key, known.to_revision, record.revision)
         known = replace(known, to_revision=record.revision) if is_same else known
-        return with_served_origin(situation.snapshot, known)
+        return with_safe_rollback_target(situation.snapshot, known)
     if before is None:
         return known
     mode = replace(before.spec.mode, replicas=record.spec.mode.replicas)
@@ -617,7 +656,7 @@ def _carry_over_rollout(
 
 
 def _has_recovered(
-    situation: Situation,
+    situation: PlanningContext,
     record: ServiceRecord,
     views: Mapping[int, SlotView],
     held: Mapping[int, list[AssignedTask]],
@@ -628,7 +667,7 @@ def _has_recovered(
     return all(_is_stable(situation, record, item) for items in held.values() for item in items)
 
 
-def _rollback_blocker(situation: Situation, key: ServiceKey, rollout: RolloutVerdict) -> str:
+def _rollback_blocker(situation: PlanningContext, key: ServiceKey, rollout: RolloutVerdict) -> str:
     """Return why the revision that a rollout replaces cannot be restored; empty: it can."""
     before = situation.snapshot.service_revision(key, rollout.from_revision)
     if before is None:
@@ -641,7 +680,7 @@ def _rollback_blocker(situation: Situation, key: ServiceKey, rollout: RolloutVer
 
 
 def _slot_views(
-    situation: Situation,
+    situation: PlanningContext,
     key: ServiceKey,
     target: ServiceRevision,
     wanted: Iterable[int],
@@ -676,7 +715,7 @@ def _note_rollout(
 
 
 def _slot_view(
-    situation: Situation,
+    situation: PlanningContext,
     key: ServiceKey,
     target: ServiceRevision,
     items: list[AssignedTask],
@@ -687,7 +726,7 @@ def _slot_view(
     live = [item for item in items if not item.task.stop]
     new, old = [], []
     for item in live:
-        if not situation.does_work(item, target):
+        if not situation.matches_revision(item, target):
             if not situation.has_reported_end(item):
                 old.append(item.task.service_revision)
         elif not situation.is_given_up(item):
@@ -727,7 +766,7 @@ def _has_failed(attempt: AttemptReport, *, may_pause: bool) -> bool:
 
 
 def _kept_revisions(
-    situation: Situation,
+    situation: PlanningContext,
     key: ServiceKey,
     step: RolloutStep,
     views: Mapping[int, SlotView],
@@ -761,7 +800,7 @@ def _kept_revisions(
 
 
 def _plan_job(
-    situation: Situation,
+    situation: PlanningContext,
     record: ServiceRecord,
     base: Slot,
     wanted: dict[int, NodeId | None],
@@ -777,11 +816,13 @@ def _plan_job(
     for number, node_id in sorted(wanted.items()):
         slot_key, items = replace(base.key, slot=number), held.get(number, [])
         verdict = situation.snapshot.job_verdicts.get(slot_key)
-        if verdict and situation.same_work(key, verdict.service_revision, record.revision):
+        if verdict and situation.are_revisions_equivalent(
+            key, verdict.service_revision, record.revision
+        ):
             if _is_superseded(situation, verdict, items):
                 plan.verdicts.append(VerdictDrop(verdict, "another revision has started since"))
             else:
-                plan.ends += end_all(situation, items, ActionReason.JOB_DONE)
+                plan.ends += stop_or_forget_tasks(situation, items, ActionReason.JOB_DONE)
             continue
         ended = _job_result(situation, record, slot_key, items)
         if ended is not None:
@@ -804,31 +845,36 @@ def _plan_job(
         under_way += bool(begins) and not is_going
     kept = set(wanted)
     if record.spec.mode.kind is ServiceModeKind.GLOBAL_JOB:  # the node may only be away
-        kept |= numbers_of_nodes(situation)
+        kept |= node_slot_numbers(situation)
     for slot_key, verdict in situation.snapshot.job_verdicts.items():
         if slot_key.service_key == key and slot_key.slot not in kept:
             plan.verdicts.append(VerdictDrop(verdict, "slot no longer wanted"))
 
 
-def _is_superseded(situation: Situation, verdict: JobVerdict, items: list[AssignedTask]) -> bool:
+def _is_superseded(
+    situation: PlanningContext, verdict: JobVerdict, items: list[AssignedTask]
+) -> bool:
     """Return whether another revision started after a result, as when a migration is reverted."""
     key, done = verdict.slot.service_key, verdict.service_revision
     revisions = (item.task.service_revision for item in items)
-    return any(later > done and not situation.same_work(key, done, later) for later in revisions)
+    return any(
+        later > done and not situation.are_revisions_equivalent(key, done, later)
+        for later in revisions
+    )
 
 
-def _is_in_progress(situation: Situation, items: list[AssignedTask]) -> bool:
+def _is_in_progress(situation: PlanningContext, items: list[AssignedTask]) -> bool:
     return any(not item.task.stop and not situation.has_reported_end(item) for item in items)
 
 
 def _job_result(
-    situation: Situation, record: ServiceRecord, slot: SlotKey, items: list[AssignedTask]
+    situation: PlanningContext, record: ServiceRecord, slot: SlotKey, items: list[AssignedTask]
 ) -> JobVerdict | None:
     """Return the final result of a job's slot if it was reported; a success comes first."""
     ends: list[JobVerdict] = []
     for item in items:
         attempt = situation.attempt(item)
-        is_current = situation.same_work(
+        is_current = situation.are_revisions_equivalent(
             slot.service_key, item.task.service_revision, record.revision
         )
         if attempt is None or not is_current or not situation.has_reported_end(item):

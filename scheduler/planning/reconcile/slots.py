@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 from dray.model import AttemptState, ServiceRevision, ServiceSpec, SlotKey, UpdateOrder
 from dray.names import NodeId
-from dray.scheduler.planning.placement.constraints.eligibility import suits
+from dray.scheduler.planning.placement.constraints.eligibility import is_eligible
 from dray.scheduler.planning.reconcile.actions import (
     Action,
     ActionReason,
@@ -29,11 +29,18 @@ from dray.scheduler.planning.reconcile.actions import (
     StopTask,
 )
 from dray.scheduler.planning.reconcile.failover import is_stuck
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.snapshot import VolumeKey
 
-__all__ = ["Slot", "WellSlots", "end_all", "first_task", "must_leave_node", "plan_slot"]
+__all__ = [
+    "Slot",
+    "SteadySlotCheck",
+    "first_task",
+    "must_leave_node",
+    "plan_slot",
+    "stop_or_forget_tasks",
+]
 
 _PLANNED_MOVE_REASONS = frozenset(
     {ActionReason.NODE_DRAINED, ActionReason.NODE_ISOLATED, ActionReason.REBALANCED}
@@ -82,13 +89,15 @@ class Slot:
         return not self.is_singleton and not has_data
 
 
-class WellSlots:
+class SteadySlotCheck:
     """A fast check for slots that need no change, which is nearly all of them.
 
     A slot that fails it may still need none: `plan_slot` decides.
     """
 
-    def __init__(self, situation: Situation, spec: ServiceSpec, revision: ServiceRevision) -> None:
+    def __init__(
+        self, situation: PlanningContext, spec: ServiceSpec, revision: ServiceRevision
+    ) -> None:
         """Check slots whose tasks should run `revision`."""
         self._situation = situation
         self._spec = spec
@@ -125,14 +134,14 @@ class WellSlots:
             and not situation.is_down(node_id)
             and not situation.is_drained(node_id)
             and not situation.is_isolated(node_id)
-            and not situation.is_engine_away(node_id)
+            and not situation.is_engine_unavailable(node_id)
             and not (self._spec.dray.singleton and situation.has_lapsed(node_id))
             and _may_stay(situation, self._spec, node_id)
         )
 
 
 def plan_slot(
-    situation: Situation, slot: Slot, items: list[AssignedTask]
+    situation: PlanningContext, slot: Slot, items: list[AssignedTask]
 ) -> tuple[list[Action], list[Action]]:
     """Return the actions that stop tasks, and those that create one.
 
@@ -145,7 +154,9 @@ def plan_slot(
         item for item in items if item.task.stop or _is_exited_old_task(situation, slot, item)
     ]
     live = [item for item in items if item not in leaving]
-    ends = end_all(situation, leaving, ActionReason.ENDED, is_singleton=slot.is_singleton)
+    ends = stop_or_forget_tasks(
+        situation, leaving, ActionReason.ENDED, is_singleton=slot.is_singleton
+    )
     if not live:
         return ends, _create(situation, slot, leaving)
     live.sort(key=lambda item: _keep_priority(situation, slot, item), reverse=True)  # stable
@@ -156,7 +167,7 @@ def plan_slot(
             is_beaten = situation.serves(keep) and not situation.serves(item)
             spare = ActionReason.NOT_NEEDED if is_beaten else ActionReason.DUPLICATE
             reason = _reason_to_move(situation, slot, item) or spare
-            ends += end_all(situation, [item], reason, is_singleton=slot.is_singleton)
+            ends += stop_or_forget_tasks(situation, [item], reason, is_singleton=slot.is_singleton)
     if not slot.may_begin:
         return ends, []
     if slot.is_singleton:
@@ -165,7 +176,7 @@ def plan_slot(
 
 
 def first_task(
-    situation: Situation,
+    situation: PlanningContext,
     slot: SlotKey,
     revision: ServiceRevision,
     pinned_to: NodeId | None = None,
@@ -177,8 +188,8 @@ def first_task(
     )
 
 
-def end_all(
-    situation: Situation,
+def stop_or_forget_tasks(
+    situation: PlanningContext,
     items: list[AssignedTask],
     reason: ActionReason,
     *,
@@ -199,7 +210,7 @@ def end_all(
     return ends
 
 
-def must_leave_node(situation: Situation, item: AssignedTask) -> bool:
+def must_leave_node(situation: PlanningContext, item: AssignedTask) -> bool:
     """Return whether a task's node is a reason to replace it, whatever its revision."""
     task = item.task
     record = situation.snapshot.service_revision(task.slot.service_key, task.service_revision)
@@ -207,11 +218,11 @@ def must_leave_node(situation: Situation, item: AssignedTask) -> bool:
     return _reason_to_move(situation, slot, item) is not None
 
 
-def _needs_new_revision(situation: Situation, slot: Slot, item: AssignedTask) -> bool:
-    return slot.may_replace and not situation.does_work(item, slot.revision)
+def _needs_new_revision(situation: PlanningContext, slot: Slot, item: AssignedTask) -> bool:
+    return slot.may_replace and not situation.matches_revision(item, slot.revision)
 
 
-def _is_exited_old_task(situation: Situation, slot: Slot, item: AssignedTask) -> bool:
+def _is_exited_old_task(situation: PlanningContext, slot: Slot, item: AssignedTask) -> bool:
     """Return whether a task of another revision has exited, so that it needs no replacing."""
     return (
         _needs_new_revision(situation, slot, item)
@@ -220,7 +231,7 @@ def _is_exited_old_task(situation: Situation, slot: Slot, item: AssignedTask) ->
     )
 
 
-def _keep_priority(situation: Situation, slot: Slot, item: AssignedTask) -> tuple[bool, ...]:
+def _keep_priority(situation: PlanningContext, slot: Slot, item: AssignedTask) -> tuple[bool, ...]:
     """Return the rank of a task among several of one slot, before (epoch, task id).
 
     A task that need not be replaced wins, since ids within an epoch do not tell which of two is
@@ -238,14 +249,14 @@ def _keep_priority(situation: Situation, slot: Slot, item: AssignedTask) -> tupl
     )
 
 
-def _was_running(situation: Situation, item: AssignedTask) -> bool:
+def _was_running(situation: PlanningContext, item: AssignedTask) -> bool:
     """Return whether a task ran at its last report, however old that is."""
     attempt = situation.attempt(item)
     return attempt is not None and attempt.state is AttemptState.RUNNING
 
 
 def _choose_standby(
-    situation: Situation, slot: Slot, keep: AssignedTask, others: list[AssignedTask]
+    situation: PlanningContext, slot: Slot, keep: AssignedTask, others: list[AssignedTask]
 ) -> AssignedTask | None:
     """Return the task that stays beside the one to keep until either of them serves, or None."""
     if slot.is_singleton or situation.serves(keep):
@@ -269,14 +280,14 @@ def _choose_standby(
     )
 
 
-def _create(situation: Situation, slot: Slot, leaving: list[AssignedTask]) -> list[Action]:
+def _create(situation: PlanningContext, slot: Slot, leaving: list[AssignedTask]) -> list[Action]:
     """Return the new task of a slot without a live one, once the order allows it."""
     if not slot.may_begin:
         return []
     waits = slot.is_singleton or slot.order is UpdateOrder.STOP_FIRST
     are_stopped = all(
         situation.has_ended(item, is_singleton=slot.is_singleton)
-        or (slot.may_overlap and situation.is_engine_away(item.node_id))
+        or (slot.may_overlap and situation.is_engine_unavailable(item.node_id))
         for item in leaving
     )
     if waits and not are_stopped:
@@ -289,7 +300,7 @@ def _create(situation: Situation, slot: Slot, leaving: list[AssignedTask]) -> li
 
 
 def _replace_singleton(
-    situation: Situation,
+    situation: PlanningContext,
     slot: Slot,
     keep: AssignedTask,
     items: list[AssignedTask],
@@ -303,13 +314,13 @@ def _replace_singleton(
     if reason is None:
         return ends, []
     if not situation.is_given_up(keep, is_singleton=True):
-        return [*ends, *end_all(situation, [keep], reason, is_singleton=True)], []
+        return [*ends, *stop_or_forget_tasks(situation, [keep], reason, is_singleton=True)], []
     others = [item for item in items if item is not keep]
     is_alone = all(situation.has_ended(item, is_singleton=True) for item in others)
     return ends, _move(situation, slot, keep) if is_alone else []
 
 
-def _move(situation: Situation, slot: Slot, keep: AssignedTask) -> list[Action]:
+def _move(situation: PlanningContext, slot: Slot, keep: AssignedTask) -> list[Action]:
     """Return the move of a slot's only live task, if there is a reason for it."""
     reason = _reason_to_move(situation, slot, keep)
     if reason is None:
@@ -333,7 +344,7 @@ def _move(situation: Situation, slot: Slot, keep: AssignedTask) -> list[Action]:
 
 
 def _update_order(
-    situation: Situation, slot: Slot, item: AssignedTask, reason: ActionReason | None
+    situation: PlanningContext, slot: Slot, item: AssignedTask, reason: ActionReason | None
 ) -> UpdateOrder:
     """Return whether a task ends before or after its successor starts."""
     if slot.is_singleton or reason is ActionReason.NODE_REMOVED:
@@ -341,7 +352,7 @@ def _update_order(
     if reason is ActionReason.NODE_DOWN:
         may_return = slot.may_overlap and not situation.has_reported_end(item)
         return UpdateOrder.START_FIRST if may_return else UpdateOrder.STOP_FIRST
-    if slot.may_overlap and situation.is_engine_away(item.node_id):
+    if slot.may_overlap and situation.is_engine_unavailable(item.node_id):
         return UpdateOrder.START_FIRST  # the node could not stop it
     is_planned = reason in _PLANNED_MOVE_REASONS or (
         reason is ActionReason.NODE_UNSUITABLE and slot.pinned_to is None
@@ -349,7 +360,9 @@ def _update_order(
     return UpdateOrder.START_FIRST if is_planned and not slot.is_shared else slot.order
 
 
-def _reason_to_move(situation: Situation, slot: Slot, item: AssignedTask) -> ActionReason | None:
+def _reason_to_move(
+    situation: PlanningContext, slot: Slot, item: AssignedTask
+) -> ActionReason | None:
     """Return why a task must be replaced, or None. An unknown node is not a reason."""
     is_lost = situation.is_given_up(item, is_singleton=slot.is_singleton)
     if not situation.is_registered(item.node_id):
@@ -375,9 +388,9 @@ def _reason_to_move(situation: Situation, slot: Slot, item: AssignedTask) -> Act
     return leaving.reason if leaving is not None and slot.may_leave else None
 
 
-def _may_stay(situation: Situation, spec: ServiceSpec, node_id: NodeId) -> bool:
+def _may_stay(situation: PlanningContext, spec: ServiceSpec, node_id: NodeId) -> bool:
     """Return whether a node still suits a service; True if the node is unknown."""
     record, node = situation.snapshot.nodes.get(node_id), situation.node(node_id)
     if record is None or node is None or node.info is None:
         return True
-    return suits(spec, record, node.info, has_task=True)
+    return is_eligible(spec, record, node.info, has_task=True)

@@ -19,7 +19,7 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictDrop,
     VerdictPut,
 )
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.store.core.keys import (
     assignment_key,
     cron_key,
@@ -40,13 +40,13 @@ from dray.scheduler.store.core.records import (
     VolumePin,
 )
 
-__all__ = ["loose_ends", "verdict_key"]
+__all__ = ["housekeeping_changes", "verdict_key"]
 
 _SKEW_MAX_S: Final = 60.0  # between the clocks of two leaders
 _GONE_REASON: Final = "its subject is gone"
 
 
-def loose_ends(situation: Situation) -> list[VerdictChange]:
+def housekeeping_changes(situation: PlanningContext) -> list[VerdictChange]:
     """Return new verdicts about nodes, and deletions of what is no longer needed."""
     return [
         *_node_verdict_changes(situation),
@@ -85,7 +85,7 @@ def _key_of(verdict: Verdict) -> str:
             return volume_key(verdict.project, verdict.volume)
 
 
-def _node_verdict_changes(situation: Situation) -> Iterable[VerdictChange]:
+def _node_verdict_changes(situation: PlanningContext) -> Iterable[VerdictChange]:
     """Yield changes of the verdicts on nodes that are down, which a new leader relies on."""
     stored = situation.snapshot.node_verdicts
     for node_id in sorted(situation.snapshot.nodes):
@@ -106,13 +106,13 @@ def _node_verdict_changes(situation: Situation) -> Iterable[VerdictChange]:
             yield VerdictPut(NodeVerdict(node_id, situation.now_unix_s), "node removed")
 
 
-def _obsolete_assignments(situation: Situation) -> Iterable[VerdictChange]:
+def _obsolete_assignments(situation: PlanningContext) -> Iterable[VerdictChange]:
     for node_id, assignment in sorted(situation.snapshot.assignments.items()):
         if not assignment.tasks and not situation.is_registered(node_id):
             yield AssignmentDrop(node_id, "node removed")
 
 
-def _obsolete_rollouts_and_results(situation: Situation) -> Iterable[VerdictChange]:
+def _obsolete_rollouts_and_results(situation: PlanningContext) -> Iterable[VerdictChange]:
     services = situation.snapshot.services
     unreadable = situation.damage.projects
     for key, rollout in sorted(situation.snapshot.rollouts.items()):
@@ -123,7 +123,7 @@ def _obsolete_rollouts_and_results(situation: Situation) -> Iterable[VerdictChan
             yield VerdictDrop(verdict, _GONE_REASON)
 
 
-def _obsolete_job_records(situation: Situation) -> Iterable[VerdictChange]:
+def _obsolete_job_records(situation: PlanningContext) -> Iterable[VerdictChange]:
     """Yield deletions for the records of jobs that are gone, or no longer scheduled."""
     services = situation.snapshot.services
     unreadable = situation.damage.projects

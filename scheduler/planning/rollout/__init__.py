@@ -1,6 +1,19 @@
 """Pure logic of rolling, canary and blue-green updates, and of rollbacks."""
 
-from dray.scheduler.planning.rollout.advance import GOING, RolloutStep, SlotView, advance, target_of
+from dray.scheduler.planning.rollout.advance import (
+    ACTIVE_ROLLOUT_STATES,
+    RolloutStep,
+    SlotView,
+    advance_rollout,
+    target_revision,
+)
 from dray.scheduler.planning.rollout.canary import Traffic
 
-__all__ = ["GOING", "RolloutStep", "SlotView", "Traffic", "advance", "target_of"]
+__all__ = [
+    "ACTIVE_ROLLOUT_STATES",
+    "RolloutStep",
+    "SlotView",
+    "Traffic",
+    "advance_rollout",
+    "target_revision",
+]

@@ -32,14 +32,21 @@ from dray.model import (
     ServiceRevision,
     UpdatePolicy,
 )
-from dray.scheduler.planning.rollout.canary import Shifted, Traffic, shift
+from dray.scheduler.planning.rollout.canary import CanaryProgress, Traffic, advance_canary
 from dray.scheduler.store.core.records import CanaryVerdict, RolloutBatch, RolloutVerdict
 from dray.views import RolloutState
 
-__all__ = ["BATCHES_MAX", "GOING", "RolloutStep", "SlotView", "advance", "target_of"]
+__all__ = [
+    "ACTIVE_ROLLOUT_STATES",
+    "BATCHES_MAX",
+    "RolloutStep",
+    "SlotView",
+    "advance_rollout",
+    "target_revision",
+]
 
 BATCHES_MAX: Final = 1_000  # batches in a verdict; older ones are merged
-GOING: Final = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
+ACTIVE_ROLLOUT_STATES: Final = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
 """The states of a rollout that is replacing tasks."""
 _ROLLBACK_STATES: Final = frozenset({RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK})
 
@@ -87,7 +94,7 @@ class RolloutStep:
     old_min: int = 0
 
 
-def target_of(record: ServiceRecord, verdict: RolloutVerdict | None) -> ServiceRevision:
+def target_revision(record: ServiceRecord, verdict: RolloutVerdict | None) -> ServiceRevision:
     """Return the revision that a service's tasks are updated to."""
     is_own = verdict is not None and verdict.to_revision == record.revision
     if verdict is not None and is_own and verdict.state in _ROLLBACK_STATES:
@@ -95,7 +102,7 @@ def target_of(record: ServiceRecord, verdict: RolloutVerdict | None) -> ServiceR
     return record.revision
 
 
-def advance(
+def advance_rollout(
     record: ServiceRecord,
     verdict: RolloutVerdict | None,
     slots: Mapping[int, SlotView],
@@ -112,7 +119,7 @@ def advance(
         record: The newest revision.
         verdict: The last state of its rollout, or None.
         slots: The wanted slots, as seen with the target `target_of(record, verdict)`. They may be
-            left out while the rollout is not `GOING` and every task has the target.
+            left out while the rollout is not `ACTIVE_ROLLOUT_STATES` and every task has the target.
         now_unix_s: The leader's wall clock.
         no_way_back: Why the old revision cannot be restored; empty: it can.
         awaits: What the new revision waits for, in words: until then no more tasks are replaced. A
@@ -124,7 +131,7 @@ def advance(
     last = verdict
     if verdict is not None and verdict.to_revision != record.revision:
         verdict = None
-    target = target_of(record, verdict)
+    target = target_revision(record, verdict)
     has_old = any(view.old is not None for view in slots.values())
     if verdict is None:
         if not has_old:
@@ -136,7 +143,7 @@ def advance(
         verdict = _begin(record, verdict, slots, now_unix_s)
     if verdict.state is RolloutState.PAUSED:
         return RolloutStep(verdict, target, _waiting_slots(slots, verdict))
-    if verdict.state not in GOING:
+    if verdict.state not in ACTIVE_ROLLOUT_STATES:
         return RolloutStep(verdict, target)
     is_back = verdict.state is RolloutState.ROLLING_BACK
     if not slots and not is_back:  # scaled to zero, or its nodes are away
@@ -208,7 +215,7 @@ def _advance_canary(
         return RolloutStep(
             replace(verdict, message=awaits), verdict.to_revision, beside=frozenset()
         )
-    progress = shift(canary, before, slots, traffic, now_unix_s)
+    progress = advance_canary(canary, before, slots, traffic, now_unix_s)
     verdict = replace(verdict, canary=progress.verdict, message="")
     if progress.failed or progress.errors:
         back = _roll_back_canary(verdict, progress, slots, now_unix_s)
@@ -231,7 +238,10 @@ def _advance_canary(
 
 
 def _roll_back_canary(
-    verdict: RolloutVerdict, progress: Shifted, slots: Mapping[int, SlotView], now_unix_s: float
+    verdict: RolloutVerdict,
+    progress: CanaryProgress,
+    slots: Mapping[int, SlotView],
+    now_unix_s: float,
 ) -> RolloutVerdict:
     why, percent = progress.errors, progress.verdict.percent
     if progress.failed:

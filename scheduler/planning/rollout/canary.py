@@ -9,7 +9,7 @@ only changes the share, and has to start nothing.
 - The update is rolled back when a new task fails or keeps a port closed, or when its error rate
   exceeds the old revision's by more than `error_percent` and by more than chance explains.
 - Blue-green has two steps: all new tasks without traffic, until a user promotes them; then all the
-  traffic, while the old tasks stay for `KEPT_S`.
+  traffic, while the old tasks stay for `BLUE_GREEN_RETENTION_S`.
 - After the last step the other tasks are replaced as in any update.
 
 The ingress proxies count requests from when they started. So what matters is the difference from a
@@ -28,28 +28,32 @@ from dray.scheduler.planning.rollout.evidence import REQUESTS_MIN, TaskEvidence,
 from dray.scheduler.store.core.records import CanaryVerdict
 
 __all__ = [
-    "KEPT_S",
-    "Shifted",
+    "BLUE_GREEN_RETENTION_S",
+    "CanaryProgress",
     "Stage",
     "Traffic",
-    "counted",
-    "counted_since",
-    "failed_share",
+    "advance_canary",
+    "format_error_rate",
     "is_worse",
-    "shift",
+    "requests_since",
+    "split_request_counts",
     "stages",
 ]
 
-KEPT_S: Final = 300.0  # old tasks stay so long after a blue-green update has got all traffic
-LOOK_EVERY_S: Final = 1.0  # request and port reports trigger no round
+BLUE_GREEN_RETENTION_S: Final = (
+    300.0  # old tasks stay so long after a blue-green update has got all traffic
+)
+POLL_INTERVAL_S: Final = 1.0  # request and port reports trigger no round
 # The baseline is reset after this time and count, so that a good day cannot hide new errors.
-BASE_KEPT_S: Final = 60.0
-BASE_REQUESTS: Final = 1_000  # to the new revision
-CLOSED_MIN_S: Final = 60.0  # a port may stay closed for the pause of a step, and at least this long
+BASELINE_MIN_AGE_S: Final = 60.0
+BASELINE_MIN_REQUESTS: Final = 1_000  # to the new revision
+CLOSED_PORT_TIMEOUT_MIN_S: Final = (
+    60.0  # a port may stay closed for the pause of a step, and at least this long
+)
 ERRORS_MIN: Final = 5
 DEVIATIONS: Final = 2.5  # of a Poisson distribution: what chance explains
 OVERLOAD_MAX: Final = 1.25  # load factor allowed on old tasks while new ones do not fit
-NONE: Final = RequestCounts()
+NO_REQUESTS: Final = RequestCounts()
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,15 +84,15 @@ class Traffic:
         tasks: What nodes report about the new tasks.
     """
 
-    old: RequestCounts = NONE
-    new: RequestCounts = NONE
+    old: RequestCounts = NO_REQUESTS
+    new: RequestCounts = NO_REQUESTS
     is_counted: bool = False
     promoted_step: int = 0
     waits: str = ""
     tasks: TaskEvidence = field(default_factory=TaskEvidence)
 
 
-class View(Protocol):
+class SlotHealth(Protocol):
     """The health of a slot's new task."""
 
     @property
@@ -103,7 +107,7 @@ class View(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Shifted:
+class CanaryProgress:
     """The result of advancing a canary update.
 
     Attributes:
@@ -125,14 +129,14 @@ class Shifted:
     awaits: str = ""
 
 
-def counted(
+def split_request_counts(
     requests: Mapping[ServiceRevision, RequestCounts], is_new: Callable[[ServiceRevision], bool]
 ) -> tuple[RequestCounts, RequestCounts]:
     """Return the requests to the old and to the new revision of a service.
 
     Several numbers may stand for the same tasks, such as after scaling.
     """
-    sums = {False: NONE, True: NONE}
+    sums = {False: NO_REQUESTS, True: NO_REQUESTS}
     for revision, counts in requests.items():
         sums[is_new(revision)] = sums[is_new(revision)].plus(counts)
     return sums[False], sums[True]
@@ -141,17 +145,17 @@ def counted(
 def stages(canary: Canary) -> tuple[Stage, ...]:
     """Return the steps of an update."""
     if canary.is_blue_green:
-        return (Stage(0, 100, None), Stage(100, 100, KEPT_S))
+        return (Stage(0, 100, None), Stage(100, 100, BLUE_GREEN_RETENTION_S))
     return tuple(Stage(percent, percent, canary.pause_s) for percent in canary.steps)
 
 
-def shift(
+def advance_canary(
     canary: Canary,
     verdict: CanaryVerdict,
-    slots: Mapping[int, View],
+    slots: Mapping[int, SlotHealth],
     traffic: Traffic,
     now_unix_s: float,
-) -> Shifted:
+) -> CanaryProgress:
     """Advance a canary update as far as its steps allow.
 
     Args:
@@ -174,7 +178,7 @@ def shift(
     if errors := _error_rate_failure(canary, verdict, traffic) or _closed_port_error(
         canary, verdict, traffic, now_unix_s
     ):
-        return Shifted(verdict, errors=errors)
+        return CanaryProgress(verdict, errors=errors)
     verdict = _refresh_baseline(verdict, traffic, now_unix_s)
     steps = stages(canary)
     while 0 < verdict.step <= len(steps):  # the file may have fewer by now
@@ -183,7 +187,7 @@ def shift(
         beside = frozenset(sorted(slots)[:count])
         failed = tuple(sorted(number for number in beside if slots[number].has_failed))
         if failed:
-            return Shifted(verdict, beside, failed=failed)
+            return CanaryProgress(verdict, beside, failed=failed)
         is_open = not traffic.tasks.closed_port and not traffic.tasks.is_unmeasured
         if not verdict.since_unix_s and is_open and all(slots[slot].is_well for slot in beside):
             verdict = _apply_share(verdict, stage, traffic, now_unix_s)
@@ -196,11 +200,11 @@ def shift(
         if not verdict.since_unix_s or awaits or not (is_promoted or is_due):
             wake_times = [due] if verdict.since_unix_s and now_unix_s < due < math.inf else []
             if awaits or not is_open or (verdict.percent and traffic.is_counted):
-                wake_times.append(now_unix_s + LOOK_EVERY_S)
+                wake_times.append(now_unix_s + POLL_INTERVAL_S)
             old_min, wake_at = _old_min(canary, stage, len(slots)), min(wake_times, default=None)
-            return Shifted(verdict, beside, old_min, wake_at_unix_s=wake_at, awaits=awaits)
+            return CanaryProgress(verdict, beside, old_min, wake_at_unix_s=wake_at, awaits=awaits)
         verdict = replace(verdict, step=verdict.step + 1, since_unix_s=0.0)
-    return Shifted(replace(verdict, step=0))
+    return CanaryProgress(replace(verdict, step=0))
 
 
 def _awaited_evidence(
@@ -213,8 +217,8 @@ def _awaited_evidence(
         return ""
     return missing_evidence(
         traffic.tasks,
-        counted_since(verdict.old_base, traffic.old),
-        counted_since(verdict.new_base, traffic.new),
+        requests_since(verdict.old_base, traffic.old),
+        requests_since(verdict.new_base, traffic.new),
         successes=traffic.new.successes - verdict.step_successes,
         error_percent=canary.error_percent,
         has_routes=traffic.is_counted,
@@ -225,7 +229,7 @@ def _closed_port_error(
     canary: Canary, verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float
 ) -> str:
     """Return which port has been closed for too long, in words; empty: none."""
-    timeout_s, port = max(canary.pause_s, CLOSED_MIN_S), traffic.tasks.closed_port
+    timeout_s, port = max(canary.pause_s, CLOSED_PORT_TIMEOUT_MIN_S), traffic.tasks.closed_port
     if not port or now_unix_s < verdict.closed_since_unix_s + timeout_s:
         return ""
     return f"a replica did not listen on port {port} within {timeout_s:g} s"
@@ -253,17 +257,17 @@ def _apply_share(
 
 def _refresh_baseline(verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float) -> CanaryVerdict:
     """Return the state with a new baseline, if the current one is old."""
-    if now_unix_s < verdict.based_unix_s + BASE_KEPT_S:
+    if now_unix_s < verdict.based_unix_s + BASELINE_MIN_AGE_S:
         return verdict
-    old = counted_since(verdict.old_base, traffic.old)
-    new = counted_since(verdict.new_base, traffic.new)
-    if new is not None and new.requests < BASE_REQUESTS:
+    old = requests_since(verdict.old_base, traffic.old)
+    new = requests_since(verdict.new_base, traffic.new)
+    if new is not None and new.requests < BASELINE_MIN_REQUESTS:
         return verdict
     has_old = old is None or old.requests >= REQUESTS_MIN
     return verdict.based_on(traffic.old if has_old else verdict.old_base, traffic.new, now_unix_s)
 
 
-def counted_since(base: RequestCounts, now: RequestCounts) -> RequestCounts | None:
+def requests_since(base: RequestCounts, now: RequestCounts) -> RequestCounts | None:
     """Return the requests since a baseline.
 
     None: a proxy has restarted and counts from zero, or a new leader lacks some proxies' reports.
@@ -275,13 +279,14 @@ def counted_since(base: RequestCounts, now: RequestCounts) -> RequestCounts | No
 
 def _error_rate_failure(canary: Canary, verdict: CanaryVerdict, traffic: Traffic) -> str:
     """Describe the new revision's excess errors; empty if there are none, or too few requests."""
-    old = counted_since(verdict.old_base, traffic.old)
-    new = counted_since(verdict.new_base, traffic.new)
+    old = requests_since(verdict.old_base, traffic.old)
+    new = requests_since(verdict.new_base, traffic.new)
     if not verdict.percent or old is None or new is None:
         return ""
     if not is_worse(old, new, canary.error_percent):
         return ""
-    return f"{failed_share(new)} of its requests failed, {failed_share(old)} of the old revision's"
+    new_rate, old_rate = format_error_rate(new), format_error_rate(old)
+    return f"{new_rate} of its requests failed, {old_rate} of the old revision's"
 
 
 def is_worse(old: RequestCounts, new: RequestCounts, error_percent: float) -> bool:
@@ -293,7 +298,7 @@ def is_worse(old: RequestCounts, new: RequestCounts, error_percent: float) -> bo
     return new.errors > allowed + DEVIATIONS * math.sqrt(allowed)
 
 
-def failed_share(counts: RequestCounts) -> str:
+def format_error_rate(counts: RequestCounts) -> str:
     """Format an error rate for users: "5.1 % (11 of 214)"."""
     percent = 100 * counts.errors / counts.requests if counts.requests else 0.0
     return f"{percent:.1f} % ({counts.errors} of {counts.requests})"

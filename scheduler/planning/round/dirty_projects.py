@@ -9,9 +9,9 @@ Snapshots and reports share unchanged objects, so finding changes costs time pro
 plus one comparison per node. All projects are also planned periodically, so a missed change only
 causes a delay.
 
-A round covers projects with at most `TASKS_MAX` tasks in total (or one project), so that a large
-deployment does not hold up other changes for long. Projects on changed nodes go first, then changed
-projects in order, then the rest during a full sweep.
+A round covers projects with at most `ROUND_TASKS_MAX` tasks in total (or one project), so that a
+large deployment does not hold up other changes for long. Projects on changed nodes go first, then
+changed projects in order, then the rest during a full sweep.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ from dray.model import (
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile import Observed, Scope, TaskIndex
 from dray.scheduler.planning.reconcile.moves import moving_slots
-from dray.scheduler.store.core.snapshot import Snapshot, differing
+from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.sharded_map import changed_keys
 
-__all__ = ["TASKS_MAX", "DirtyProjects"]
+__all__ = ["ROUND_TASKS_MAX", "DirtyProjects"]
 
-TASKS_MAX: Final = 20_000  # takes about a second to plan, commit and send
+ROUND_TASKS_MAX: Final = 20_000  # takes about a second to plan, commit and send
 _NodeFingerprint: TypeAlias = tuple[
     NodeRecord,
     NodeCondition | None,
@@ -58,7 +58,7 @@ _NO_REPORTS: Mapping[TaskId, AttemptReport] = {}
 class DirtyProjects:
     """The projects that have changed since the last round. For one term, and one thread."""
 
-    def __init__(self, tasks_max: int = TASKS_MAX) -> None:
+    def __init__(self, tasks_max: int = ROUND_TASKS_MAX) -> None:
         """Start with all projects dirty.
 
         Args:
@@ -257,15 +257,15 @@ def _node_fingerprint(snapshot: Snapshot, observed: Observed, node_id: NodeId) -
 def _stored_changes(before: Snapshot, after: Snapshot) -> set[str]:
     """Return the projects with changes of anything but assignments."""
     services = (
-        *differing(before.services, after.services),
-        *differing(before.rollouts, after.rollouts),
-        *differing(before.cron_verdicts, after.cron_verdicts),
+        *differing_keys(before.services, after.services),
+        *differing_keys(before.rollouts, after.rollouts),
+        *differing_keys(before.cron_verdicts, after.cron_verdicts),
     )
-    projects = set(differing(before.projects, after.projects))
+    projects = set(differing_keys(before.projects, after.projects))
     projects |= {key.project for key in services}
-    projects |= {key.project for key in differing(before.job_verdicts, after.job_verdicts)}
+    projects |= {key.project for key in differing_keys(before.job_verdicts, after.job_verdicts)}
     if before.moves is not after.moves:
         projects |= {
             slot.project for slot in (*moving_slots(before.moves), *moving_slots(after.moves))
         }
-    return projects | {key.project for key in differing(before.volume_pins, after.volume_pins)}
+    return projects | {key.project for key in differing_keys(before.volume_pins, after.volume_pins)}

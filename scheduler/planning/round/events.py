@@ -20,14 +20,14 @@ from dray.scheduler.planning.reconcile import (
 )
 from dray.scheduler.planning.round.anonymous_volumes import home_nodes
 from dray.scheduler.planning.round.plan import RoundPlan
-from dray.scheduler.planning.round.steps import Add, Step
+from dray.scheduler.planning.round.steps import AddEdit, Step
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = [
     "condition_events",
     "failure_event",
     "leader_event",
-    "pending_of",
+    "pending_reasons_and_events",
     "round_events",
 ]
 
@@ -80,7 +80,7 @@ def round_events(round_plan: RoundPlan, done: Iterable[Step]) -> Iterator[EventD
     snapshot = round_plan.snapshot
     homes = home_nodes(snapshot, round_plan.observed, round_plan.plan)
     for step in done:
-        added = next((edit.node_id for edit in step.edits if isinstance(edit, Add)), None)
+        added = next((edit.node_id for edit in step.edits if isinstance(edit, AddEdit)), None)
         action = step.action
         subject = _subject(action.slot)
         match action:
@@ -120,7 +120,7 @@ def _left_behind(
     return EventDraft(EventKind.VOLUME, EventLevel.WARNING, subject, message, "volume left behind")
 
 
-def pending_of(
+def pending_reasons_and_events(
     round_plan: RoundPlan, told: Mapping[SlotKey, str]
 ) -> tuple[dict[SlotKey, str], list[EventDraft]]:
     """Return why slots have no node, and events for those with a new reason.

@@ -1,8 +1,8 @@
 """Skips projects whose planning raised an exception, and retries them later.
 
 Such a failure is a bug in dray that something in the project triggers. The project's tasks stay as
-they are. It is retried as soon as its stored data changes, and every `AGAIN_S` regardless, since
-nodes may have changed. A failure is reported once, not on every retry.
+they are. It is retried as soon as its stored data changes, and every `RETRY_INTERVAL_S` regardless,
+since nodes may have changed. A failure is reported once, not on every retry.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from dray.scheduler.planning.reconcile import Failure, Scope, subject_of
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["AGAIN_S", "FailingProjects"]
+__all__ = ["RETRY_INTERVAL_S", "FailingProjects"]
 
-AGAIN_S: Final = 60.0  # for a project that has not changed
+RETRY_INTERVAL_S: Final = 60.0  # for a project that has not changed
 _ERROR_CHARS_MAX: Final = 200  # of the error text in a status message
 
 
@@ -73,7 +73,8 @@ class FailingProjects:
         skipped = {
             name
             for name, project in self._projects.items()
-            if now_s < project.failed_s + AGAIN_S and not _has_changed(name, project, snapshot)
+            if now_s < project.failed_s + RETRY_INTERVAL_S
+            and not _has_changed(name, project, snapshot)
         }
         services = frozenset(key for key in scope.services if key.project not in skipped)
         return Scope(scope.held, services)

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, TypeAlias
 
 from dray.model import ServiceKey
-from dray.scheduler.planning.catch import attempted
+from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.planning.placement import PlacementResult
 from dray.scheduler.planning.reconcile import Failure, Plan, Scope
 from dray.scheduler.planning.reconcile.verdicts import verdict_key
@@ -20,7 +20,7 @@ from dray.scheduler.planning.round.plan import RoundPlan
 from dray.scheduler.planning.round.transactions import Batch
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["PARTS_MAX", "PlanPart", "planned_in_parts"]
+__all__ = ["PARTS_MAX", "PlanPart", "plan_with_fault_isolation"]
 
 PARTS_MAX: Final = 100  # in one round; projects that are not reached by then wait for the next one
 
@@ -28,7 +28,7 @@ PlanPart: TypeAlias = Callable[[Snapshot, Scope], tuple[RoundPlan, list[Batch]]]
 """Plans a part of the cluster, and returns the transactions for it as well."""
 
 
-def planned_in_parts(
+def plan_with_fault_isolation(
     plan: PlanPart, snapshot: Snapshot, scope: Scope, suspects: Set[str] = frozenset()
 ) -> tuple[RoundPlan, list[Batch]]:
     """Return the plan of a round, without the projects that make planning fail.
@@ -44,7 +44,7 @@ def planned_in_parts(
     """
     assert scope.services is not None, "a round has a scope"
     if not suspects:
-        result = attempted(lambda: plan(snapshot, scope))
+        result = call_catching_errors(lambda: plan(snapshot, scope))
         if not isinstance(result, Exception):
             return result
     projects = {key.project for key in scope.services}
@@ -93,7 +93,7 @@ class _Parts:
             return
         names = set(projects)
         services = frozenset(key for key in self.scope.services or () if key.project in names)
-        error = attempted(lambda: self._plan_services(services))
+        error = call_catching_errors(lambda: self._plan_services(services))
         if error is None:
             return
         if len(projects) == 1:

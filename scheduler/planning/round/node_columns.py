@@ -23,26 +23,26 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.names import NodeId, TaskId
-from dray.scheduler.planning.catch import attempted
+from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.planning.placement import (
     ClusterView,
-    Household,
+    ColocationGroup,
     PlacementNode,
     PlacementRules,
-    RunningShare,
+    RunningTasks,
     TaskGroup,
     cluster_view,
-    folded,
+    update_view,
 )
 from dray.scheduler.planning.reconcile import ActionReason, CreateTask, MoveTask, Observed
 from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["NodeColumns", "groups_of"]
+__all__ = ["NodeColumns", "build_task_groups"]
 
 _UNKNOWN_CAPACITY: Final = NodeCapacity(0, 0)  # of a node that has not connected in this term
 _GroupKey: TypeAlias = tuple[
-    ServiceKey, ServiceRevision, NodeId | None, Household | None, frozenset[NodeId] | None
+    ServiceKey, ServiceRevision, NodeId | None, ColocationGroup | None, frozenset[NodeId] | None
 ]
 _PINNING_MOUNTS: Final = frozenset({MountKind.VOLUME, MountKind.BIND, MountKind.CLUSTER})
 
@@ -133,19 +133,21 @@ class NodeColumns:
         """
         for node_id in (*fresh, *removed):
             self.problems.pop(node_id, None)
-        view = attempted(
-            lambda: folded(
+        view = call_catching_errors(
+            lambda: update_view(
                 last, [_placement_node(snapshot, seen) for seen in fresh.values()], removed
             )
         )
         if not isinstance(view, Exception):
             return view
-        return folded(last, [self._checked(snapshot, seen) for seen in fresh.values()], removed)
+        return update_view(
+            last, [self._checked(snapshot, seen) for seen in fresh.values()], removed
+        )
 
     def _checked(self, snapshot: Snapshot, seen: _RowInputs) -> PlacementNode:
         """Return a node, or a placeholder without capacity if its data causes errors."""
         record = seen.record
-        alone = attempted(
+        alone = call_catching_errors(
             lambda: cluster_view([_placement_node(snapshot, seen)], self._rules).nodes[0]
         )
         if not isinstance(alone, Exception):
@@ -154,7 +156,9 @@ class NodeColumns:
         return PlacementNode(record.node_id, record.name, _UNKNOWN_CAPACITY, accepts_new=False)
 
 
-def groups_of(snapshot: Snapshot, actions: Iterable[CreateTask | MoveTask]) -> list[TaskGroup]:
+def build_task_groups(
+    snapshot: Snapshot, actions: Iterable[CreateTask | MoveTask]
+) -> list[TaskGroup]:
     """Return the new tasks of a plan as groups for placement, equal ones together.
 
     Args:
@@ -241,7 +245,7 @@ def _placement_node(snapshot: Snapshot, seen: _RowInputs) -> PlacementNode:
     )
 
 
-def _running_tasks(snapshot: Snapshot, assignment: Assignment | None) -> Sequence[RunningShare]:
+def _running_tasks(snapshot: Snapshot, assignment: Assignment | None) -> Sequence[RunningTasks]:
     """Return the tasks assigned to a node, grouped by revision."""
     totals: Counter[tuple[ServiceKey, ServiceRevision]] = Counter()
     ending: Counter[tuple[ServiceKey, ServiceRevision]] = Counter()
@@ -252,13 +256,13 @@ def _running_tasks(snapshot: Snapshot, assignment: Assignment | None) -> Sequenc
         ending[kind] += task.stop
         if task.gpu_ids:
             devices.setdefault(kind, []).append(task.gpu_ids)
-    shares: list[RunningShare] = []
+    shares: list[RunningTasks] = []
     for (service, revision), count in totals.items():
         record = snapshot.service_revision(service, revision)
         assert record is not None, f"revision {revision} of {service} is assigned and not kept"
         spec = record.spec
         shares.append(
-            RunningShare(
+            RunningTasks(
                 service,
                 count,
                 spec.task.reservations,

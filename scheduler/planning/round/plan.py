@@ -21,14 +21,14 @@ from dray.scheduler.planning.reconcile import (
 )
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.round.anonymous_volumes import home_nodes, place_at_home
-from dray.scheduler.planning.round.displaced import displaced
-from dray.scheduler.planning.round.needless_room import without_moves
-from dray.scheduler.planning.round.node_columns import NodeColumns, groups_of
-from dray.scheduler.planning.round.steps import Step, needs_node, steps_of
-from dray.scheduler.planning.round.stop_first import swapped
+from dray.scheduler.planning.round.evictions import eviction_stops
+from dray.scheduler.planning.round.node_columns import NodeColumns, build_task_groups
+from dray.scheduler.planning.round.optional_moves import drop_unplaced_rebalancing_moves
+from dray.scheduler.planning.round.steps import Step, build_steps, needs_node
+from dray.scheduler.planning.round.stop_first import fall_back_to_stop_first
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["STEPS_MAX", "RoundPlan", "plan_round", "with_leaving"]
+__all__ = ["STEPS_MAX", "RoundPlan", "plan_round", "with_leaving_tasks"]
 
 STEPS_MAX: Final = 20_000  # in one round; a project with more is due again at once
 
@@ -98,21 +98,23 @@ def plan_round(
         def place_all(
             begins: Sequence[CreateTask | MoveTask],
         ) -> tuple[list[TaskGroup], PlacementResult]:
-            groups = with_leaving(groups_of(snapshot, begins), plan, held)
-            return groups, without_moves(place(view, groups), begins)
+            groups = with_leaving_tasks(build_task_groups(snapshot, begins), plan, held)
+            return groups, drop_unplaced_rebalancing_moves(place(view, groups), begins)
 
         homes = home_nodes(snapshot, observed, plan)
         groups, placement = place_at_home(wanted, homes, plan, place_all)
-        plan, placement = swapped(snapshot, fleet, view, plan, groups, placement, scope)
-    actions = (*displaced(snapshot, observed, placement.evictions), *plan.actions)
-    steps = steps_of(snapshot, observed, actions, placement, epoch=epoch, now_unix_s=now_unix_s)
+        plan, placement = fall_back_to_stop_first(
+            snapshot, fleet, view, plan, groups, placement, scope
+        )
+    actions = (*eviction_stops(snapshot, observed, placement.evictions), *plan.actions)
+    steps = build_steps(snapshot, observed, actions, placement, epoch=epoch, now_unix_s=now_unix_s)
     steps, left = _limit_steps(snapshot, steps, steps_max)
     begun = {step.action.task_id for step in steps} if wanted else set()
     waiting = tuple(action.slot for action in wanted if action.task_id not in begun)
     return RoundPlan(snapshot, observed, plan, placement, tuple(steps), waiting, left)
 
 
-def with_leaving(
+def with_leaving_tasks(
     groups: Sequence[TaskGroup],
     plan: Plan,
     held: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]],

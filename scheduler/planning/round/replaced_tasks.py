@@ -16,7 +16,7 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile import Observed
-from dray.scheduler.planning.round.steps import Add, Drop, Step
+from dray.scheduler.planning.round.steps import AddEdit, DropEdit, Step
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SlotState, Task
 
@@ -52,20 +52,20 @@ class ReplacedTasks:
             if record is None or record.spec.mode.kind in JOB_KINDS:
                 continue
             for edit in step.edits:
-                if isinstance(edit, Drop):
+                if isinstance(edit, DropEdit):
                     reason = self._stop_reasons.pop(edit.task_id, reason)
                     if (task := _dropped_task(snapshot, edit)) is not None:
                         report = _last_report(observed, task.task_id, now_unix_s)
                         past = _past_task(snapshot, edit.node_id, task, report, reason)
                         history[key] = _prepend_and_trim(past, history.pop(key, ()))
-                elif not isinstance(edit, Add):
+                elif not isinstance(edit, AddEdit):
                     self._stop_reasons[edit.task_id] = reason
         while len(self._stop_reasons) > STOPPING_MAX:
             del self._stop_reasons[next(iter(self._stop_reasons))]
         self.by_service = dict(list(history.items())[-SERVICES_MAX:])
 
 
-def _dropped_task(snapshot: Snapshot, edit: Drop) -> TaskAssignment | None:
+def _dropped_task(snapshot: Snapshot, edit: DropEdit) -> TaskAssignment | None:
     assignment = snapshot.assignments.get(edit.node_id)
     tasks = assignment.tasks if assignment else ()
     return next((task for task in tasks if task.task_id == edit.task_id), None)

@@ -9,16 +9,18 @@ from dray.model import EventKind, EventLevel
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.reconcile import subject_of
 from dray.scheduler.store.core.records import CronVerdict, RunVerdict
-from dray.scheduler.store.core.snapshot import Snapshot, differing
+from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 
 __all__ = ["run_events"]
 
-AGAIN_S: Final = 3_600.0  # consecutive skipped runs closer than this give no new event
+SKIP_EVENT_INTERVAL_S: Final = (
+    3_600.0  # consecutive skipped runs closer than this give no new event
+)
 
 
 def run_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
     """Yield events for the runs and skipped runs between two snapshots."""
-    for key in sorted(differing(before.services, after.services)):
+    for key in sorted(differing_keys(before.services, after.services)):
         record = after.services.get(key)
         if record is None or record.spec.dray.run is None or key in before.services:
             continue
@@ -27,16 +29,16 @@ def run_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         message = f"run {run.number} of {subject} starts"
         by = "" if run.due_unix_s else record.by
         yield EventDraft(EventKind.JOB, EventLevel.INFO, subject, message, "run begins", by=by)
-    for job in sorted(differing(before.run_verdicts, after.run_verdicts)):
+    for job in sorted(differing_keys(before.run_verdicts, after.run_verdicts)):
         ended = after.run_verdicts.get(job)
         if ended is not None and job not in before.run_verdicts:
             yield _run_ended_event(ended)
-    for key in sorted(differing(before.cron_verdicts, after.cron_verdicts)):
+    for key in sorted(differing_keys(before.cron_verdicts, after.cron_verdicts)):
         old, new = before.cron_verdicts.get(key), after.cron_verdicts.get(key)
         if old is None or new is None or new.skipped_unix_s <= old.skipped_unix_s:
             continue
         was_skipped = old.skipped_unix_s == old.tick_unix_s
-        if not was_skipped or new.skipped_unix_s - old.skipped_unix_s >= AGAIN_S:
+        if not was_skipped or new.skipped_unix_s - old.skipped_unix_s >= SKIP_EVENT_INTERVAL_S:
             yield _run_skipped_event(new)
 
 

@@ -36,11 +36,11 @@ from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 
-__all__ = ["Add", "Drop", "Edit", "Step", "Stop", "needs_node", "steps_of"]
+__all__ = ["AddEdit", "DropEdit", "Edit", "Step", "StopEdit", "build_steps", "needs_node"]
 
 
 @dataclass(frozen=True, slots=True)
-class Add:
+class AddEdit:
     """Add a task to a node's assignment."""
 
     node_id: NodeId
@@ -48,7 +48,7 @@ class Add:
 
 
 @dataclass(frozen=True, slots=True)
-class Stop:
+class StopEdit:
     """Mark a task in a node's assignment to be stopped."""
 
     node_id: NodeId
@@ -56,14 +56,14 @@ class Stop:
 
 
 @dataclass(frozen=True, slots=True)
-class Drop:
+class DropEdit:
     """Remove a task from a node's assignment."""
 
     node_id: NodeId
     task_id: TaskId
 
 
-Edit: TypeAlias = Add | Stop | Drop
+Edit: TypeAlias = AddEdit | StopEdit | DropEdit
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +102,7 @@ def needs_node(snapshot: Snapshot, observed: Observed, action: Action) -> bool:
             assert_never(action)
 
 
-def steps_of(
+def build_steps(
     snapshot: Snapshot,
     observed: Observed,
     actions: Iterable[Action],
@@ -127,9 +127,9 @@ def steps_of(
     for action in actions:
         match action:
             case StopTask():
-                steps.append(Step(action, (Stop(action.node_id, action.task_id),)))
+                steps.append(Step(action, (StopEdit(action.node_id, action.task_id),)))
             case ForgetTask():
-                steps.append(Step(action, (Drop(action.node_id, action.task_id),)))
+                steps.append(Step(action, (DropEdit(action.node_id, action.task_id),)))
             case CreateTask() | MoveTask():
                 target = targets.get(action.slot)
                 edits = _edits(snapshot, observed, action, target, epoch)
@@ -170,15 +170,15 @@ def _edits(
     """Return the edits that an action makes now; empty if its new task was not placed."""
     if not needs_node(snapshot, observed, action):
         assert isinstance(action, MoveTask)
-        return (Stop(action.old_node_id, action.old_task_id),)
+        return (StopEdit(action.old_node_id, action.old_task_id),)
     if target is None:
         return ()
     task = TaskAssignment(
         action.task_id, action.slot, action.service_revision, epoch, gpu_ids=target.gpu_ids
     )
-    add = Add(target.node_id, task)
+    add = AddEdit(target.node_id, task)
     if isinstance(action, MoveTask) and _is_old_task_lost(snapshot, observed, action):
-        return (Drop(action.old_node_id, action.old_task_id), add)
+        return (DropEdit(action.old_node_id, action.old_task_id), add)
     return (add,)
 
 

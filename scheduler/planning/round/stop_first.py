@@ -18,8 +18,8 @@ from dray.scheduler.planning.placement import (
     PlacementResult,
     TaskGroup,
     Unplaced,
-    folded,
     place,
+    update_view,
 )
 from dray.scheduler.planning.reconcile import (
     Action,
@@ -37,14 +37,14 @@ from dray.scheduler.planning.reconcile import (
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["swapped"]
+__all__ = ["fall_back_to_stop_first"]
 
-TRIES_MAX: Final = 50  # slots that are tried in one round; the others wait for the next ones
+SLOTS_TRIED_MAX: Final = 50  # slots that are tried in one round; the others wait for the next ones
 _HeldTasks: TypeAlias = Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]
 _UPDATE_REASONS: Final = frozenset({ActionReason.NEW_REVISION, ActionReason.ROLLED_BACK})
 
 
-def swapped(
+def fall_back_to_stop_first(
     snapshot: Snapshot,
     fleet: NodeColumns,
     view: ClusterView,
@@ -75,7 +75,7 @@ def swapped(
     held = TaskIndex(snapshot) if scope is None else scope.held
     moving = {a.slot.service_key for a in plan.actions if isinstance(a, StopTask | ForgetTask)}
     for action in plan.actions:
-        if not _is_unplaced_update(action, refused, evicting) or tries >= TRIES_MAX:
+        if not _is_unplaced_update(action, refused, evicting) or tries >= SLOTS_TRIED_MAX:
             continue
         assert isinstance(action, MoveTask)
         service = action.slot.service_key
@@ -124,7 +124,7 @@ def _fits_without(
     node = fleet.without_task(snapshot, action.old_node_id, action.old_task_id)
     if node is None:
         return False
-    result = place(folded(view, [node]), [group])
+    result = place(update_view(view, [node]), [group])
     return any(action.old_node_id in placed.node_ids for placed in result.groups)
 
 

@@ -27,11 +27,11 @@ from dray.scheduler.planning.reconcile import (
     VerdictPut,
 )
 from dray.scheduler.planning.reconcile.verdicts import verdict_key
-from dray.scheduler.planning.round.steps import Add, Drop, Edit, Step, Stop
+from dray.scheduler.planning.round.steps import AddEdit, DropEdit, Edit, Step, StopEdit
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import CLUSTER, Kind, assignment_key, prefix_of, project_key
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.store.core.staging import cut
+from dray.scheduler.store.core.staging import split_into_transactions
 from dray.scheduler.store.interface import (
     TXN_BYTES_MAX,
     TXN_KEYS_MAX,
@@ -43,7 +43,14 @@ from dray.scheduler.store.interface import (
     Txn,
 )
 
-__all__ = ["Batch", "batches_of", "fences_of", "joined", "operation_batches", "verdict_batches"]
+__all__ = [
+    "Batch",
+    "fences_of",
+    "merge_batches",
+    "operation_batches",
+    "step_batches",
+    "verdict_batches",
+]
 
 KEYS_MAX: Final = TXN_KEYS_MAX - 1  # leaves room for the comparisons of leader and cluster
 BYTES_MAX: Final = TXN_BYTES_MAX - 65_536  # a margin, since sizes are estimated
@@ -115,7 +122,7 @@ def verdict_batches(snapshot: Snapshot, changes: Iterable[VerdictChange]) -> Ite
     yield from operation_batches(operations)
 
 
-def joined(verdicts: Iterable[Batch], steps: Iterable[Batch]) -> list[Batch]:
+def merge_batches(verdicts: Iterable[Batch], steps: Iterable[Batch]) -> list[Batch]:
     """Return the transactions of a round: verdicts, then steps; merged into one if small.
 
     Nodes learn of steps only after the commit, and each transaction waits for several disk syncs.
@@ -133,7 +140,7 @@ def joined(verdicts: Iterable[Batch], steps: Iterable[Batch]) -> list[Batch]:
 
 def operation_batches(operations: Iterable[Operation]) -> Iterator[Batch]:
     """Yield the transactions for single writes, in order; each key occurs once."""
-    return map(Batch, cut(operations))
+    return map(Batch, split_into_transactions(operations))
 
 
 def _operations(snapshot: Snapshot, change: VerdictChange) -> list[Operation]:
@@ -153,7 +160,7 @@ def _operations(snapshot: Snapshot, change: VerdictChange) -> list[Operation]:
             assert_never(change)
 
 
-def batches_of(
+def step_batches(
     snapshot: Snapshot, steps: Iterable[Step], epoch: Epoch, *, keys_max: int = KEYS_MAX
 ) -> Iterator[Batch]:
     """Yield the transactions that commit steps; committing any prefix of them is safe.
@@ -183,7 +190,7 @@ def _sort_steps(steps: Iterable[Step]) -> list[Step]:
     """
 
     def turn(step: Step) -> tuple[bool, int, tuple[NodeId, ...]]:
-        begins = any(isinstance(edit, Add) for edit in step.edits)
+        begins = any(isinstance(edit, AddEdit) for edit in step.edits)
         return begins, len(step.node_ids), step.node_ids
 
     return sorted(steps, key=turn)
@@ -269,13 +276,13 @@ class _BatchBuilder:
 def _apply(edit: Edit, tasks: dict[TaskId, TaskAssignment]) -> None:
     """Change a node's tasks. A task that is not there any more needs neither stop nor removal."""
     match edit:
-        case Add(_, task):
+        case AddEdit(_, task):
             assert task.task_id not in tasks, f"task {task.task_id} is added twice"
             tasks[task.task_id] = task
-        case Stop(_, task_id):
+        case StopEdit(_, task_id):
             if task_id in tasks:
                 tasks[task_id] = replace(tasks[task_id], stop=True)
-        case Drop(_, task_id):
+        case DropEdit(_, task_id):
             tasks.pop(task_id, None)
         case _:
             assert_never(edit)
@@ -283,7 +290,7 @@ def _apply(edit: Edit, tasks: dict[TaskId, TaskAssignment]) -> None:
 
 def _added_bytes(edit: Edit) -> int:
     """Return an upper bound of the bytes that an edit adds."""
-    if not isinstance(edit, Add):
+    if not isinstance(edit, AddEdit):
         return 0
     slot = edit.task.slot
     names = len(slot.project) + 4 * len(slot.service) + _SERVICE_BYTES

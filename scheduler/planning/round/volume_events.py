@@ -8,14 +8,14 @@ from dray.model import EventKind, EventLevel
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.reconcile.data.copies import node_label, volume_label
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.snapshot import Snapshot, differing
+from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 
 __all__ = ["volume_events"]
 
 
 def volume_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
     """Yield events of volumes that start empty, use another copy, or were given up."""
-    for key in sorted(differing(before.volume_pins, after.volume_pins)):
+    for key in sorted(differing_keys(before.volume_pins, after.volume_pins)):
         old, new = before.volume_pins.get(key), after.volume_pins.get(key)
         if old is None or new is None:
             continue

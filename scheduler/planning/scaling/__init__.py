@@ -1,16 +1,24 @@
 """Service autoscaling: computes how many replicas a service needs for its load."""
 
-from dray.scheduler.planning.scaling.decision import SHRINK_AFTER_S, Course, decide
-from dray.scheduler.planning.scaling.loads import serving_task, wishes_of
-from dray.scheduler.planning.scaling.wishes import by_average, by_total, described
+from dray.scheduler.planning.scaling.decision import (
+    SCALE_DOWN_WINDOW_S,
+    ScalingState,
+    decide_replicas,
+)
+from dray.scheduler.planning.scaling.loads import recommend_replicas, serving_task
+from dray.scheduler.planning.scaling.recommendations import (
+    describe_recommendation,
+    recommend_by_average,
+    recommend_by_total,
+)
 
 __all__ = [
-    "SHRINK_AFTER_S",
-    "Course",
-    "by_average",
-    "by_total",
-    "decide",
-    "described",
+    "SCALE_DOWN_WINDOW_S",
+    "ScalingState",
+    "decide_replicas",
+    "describe_recommendation",
+    "recommend_by_average",
+    "recommend_by_total",
+    "recommend_replicas",
     "serving_task",
-    "wishes_of",
 ]

@@ -1,4 +1,4 @@
-"""Stabilizes autoscaling decisions: scales up quickly, and down only after `SHRINK_AFTER_S`.
+"""Stabilizes autoscaling decisions: scales up quickly, and down only after `SCALE_DOWN_WINDOW_S`.
 
 Like Kubernetes' HorizontalPodAutoscaler, it scales down to the highest recommendation within that
 window. It scales up to the lower of two consecutive recommendations, so that a brief spike starts
@@ -14,13 +14,13 @@ from typing import Final
 from dray.model import Autoscale
 from dray.views import ScalingWish
 
-__all__ = ["SHRINK_AFTER_S", "Course", "decide"]
+__all__ = ["SCALE_DOWN_WINDOW_S", "ScalingState", "decide_replicas"]
 
-SHRINK_AFTER_S: Final = 300.0
+SCALE_DOWN_WINDOW_S: Final = 300.0
 
 
 @dataclass(frozen=True, slots=True)
-class Course:
+class ScalingState:
     """The autoscaler's state for one service.
 
     Attributes:
@@ -40,13 +40,13 @@ class Course:
         return self.wishes[0][1]
 
 
-def decide(
+def decide_replicas(
     bounds: Autoscale,
     now: int,
     wishes: Sequence[ScalingWish],
-    course: Course | None,
+    course: ScalingState | None,
     now_s: float,
-) -> Course:
+) -> ScalingState:
     """Return a service's next autoscaler state, with the decision in `replicas`.
 
     Args:
@@ -57,7 +57,7 @@ def decide(
         now_s: Monotonic clock.
     """
     if course is None or course.replicas != now:
-        course = Course(now, now, ((now_s, now),))
+        course = ScalingState(now, now, ((now_s, now),))
     known = [
         recommendation.replicas for recommendation in wishes if recommendation.replicas is not None
     ]
@@ -68,8 +68,8 @@ def decide(
     higher = tuple(
         (at_s, number)
         for at_s, number in course.wishes
-        if number > recommended and now_s - at_s < SHRINK_AFTER_S
+        if number > recommended and now_s - at_s < SCALE_DOWN_WINDOW_S
     )
     window = (*higher, (now_s, recommended))
     replicas = max(min(recommended, course.asked), min(now, window[0][1]))
-    return Course(bounds.clamped(replicas), recommended, window)
+    return ScalingState(bounds.clamped(replicas), recommended, window)

@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from dray.model import EventKind, EventLevel
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.reconcile import subject_of
-from dray.scheduler.store.core.snapshot import Snapshot, differing
+from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 
 __all__ = ["scaling_events"]
 
 
 def scaling_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
     """Yield an event for each service that was scaled automatically between two snapshots."""
-    for key in sorted(differing(before.scalings, after.scalings)):
+    for key in sorted(differing_keys(before.scalings, after.scalings)):
         verdict, old = after.scalings.get(key), before.services.get(key)
         if verdict is None or old is None or old.spec.mode.replicas == verdict.replicas:
             continue

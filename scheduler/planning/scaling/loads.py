@@ -8,21 +8,21 @@ from typing import Final
 from dray.model import ServiceRecord, TaskUsage
 from dray.names import TaskId
 from dray.scheduler.planning.reconcile import AssignedTask, Observed
-from dray.scheduler.planning.scaling.answers import Answer
-from dray.scheduler.planning.scaling.wishes import by_average, by_total
+from dray.scheduler.planning.scaling.metric_values import MetricValue
+from dray.scheduler.planning.scaling.recommendations import recommend_by_average, recommend_by_total
 from dray.views import ScalingWish
 
-__all__ = ["WARM_S", "serving_task", "wishes_of"]
+__all__ = ["WARMUP_S", "recommend_replicas", "serving_task"]
 
-WARM_S: Final = 30.0  # usage before this reflects startup, not load
+WARMUP_S: Final = 30.0  # usage before this reflects startup, not load
 
 
-def wishes_of(
+def recommend_replicas(
     record: ServiceRecord,
     held: Mapping[int, list[AssignedTask]],
     observed: Observed,
     usage: Mapping[TaskId, TaskUsage],
-    answers: Mapping[str, Answer],
+    answers: Mapping[str, MetricValue],
     requests_per_s: float | None,
     now_unix_s: float,
 ) -> tuple[ScalingWish, ...]:
@@ -48,17 +48,19 @@ def wishes_of(
     recommendations = []
     if goal := bounds.cpu_percent_target:
         cpu = [100 * sample.cpu_millis / task.cpu_share_millis for sample in warm]
-        recommendations.append(by_average("cpu_percent", goal, cpu, replicas))
+        recommendations.append(recommend_by_average("cpu_percent", goal, cpu, replicas))
     if (goal := bounds.memory_percent_target) and (base := task.memory_share_bytes):
         memory = [100 * sample.memory_bytes / base for sample in warm]
-        recommendations.append(by_average("memory_percent", goal, memory, replicas))
+        recommendations.append(recommend_by_average("memory_percent", goal, memory, replicas))
     if goal := bounds.connections_target:
         known = [usage[task_id] for task_id in _task_ids(held) if task_id in usage]
-        total = Answer(sum(sample.connections_millis for sample in known) / 1000)
-        total = total if known else Answer(problem="no replica is running")
+        total = MetricValue(sum(sample.connections_millis for sample in known) / 1000)
+        total = total if known else MetricValue(problem="no replica is running")
         recommendations.append(_recommend_from_metric("connections", goal, total, replicas))
     if goal := bounds.requests_target:
-        counted = Answer(requests_per_s, "" if requests_per_s is not None else "no proxy reports")
+        counted = MetricValue(
+            requests_per_s, "" if requests_per_s is not None else "no proxy reports"
+        )
         recommendations.append(_recommend_from_metric("requests", goal, counted, replicas))
     for target, setting in (("prometheus", bounds.prometheus), ("queue", bounds.queue)):
         if setting is not None:
@@ -77,10 +79,12 @@ def serving_task(held: Mapping[int, list[AssignedTask]], observed: Observed) -> 
     return None
 
 
-def _recommend_from_metric(target: str, goal: float, answer: Answer, replicas: int) -> ScalingWish:
+def _recommend_from_metric(
+    target: str, goal: float, answer: MetricValue, replicas: int
+) -> ScalingWish:
     if answer.value is None:
         return ScalingWish(target, goal, problem=answer.problem)
-    return by_total(target, goal, answer.value, replicas)
+    return recommend_by_total(target, goal, answer.value, replicas)
 
 
 def _task_ids(held: Mapping[int, list[AssignedTask]]) -> Iterator[TaskId]:
@@ -98,6 +102,6 @@ def _warmed_up_tasks(
             task_id = item.task.task_id
             if item.task.stop or not observed.serves(item.node_id, task_id):
                 continue
-            if observed.attempts[task_id].started_unix_s <= now_unix_s - WARM_S:
+            if observed.attempts[task_id].started_unix_s <= now_unix_s - WARMUP_S:
                 yield task_id
                 break

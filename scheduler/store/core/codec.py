@@ -22,8 +22,8 @@ from dray.scheduler.store.v1 import records_pb2
 from dray.views import User
 
 __all__ = [
-    "CLASSES",
-    "READS",
+    "READ_FORMAT_VERSION",
+    "RECORD_CLASSES",
     "TEXT_KINDS",
     "DamagedValue",
     "Stored",
@@ -34,7 +34,9 @@ __all__ = [
 
 register(records_pb2.DESCRIPTOR)
 
-READS: Final = 1  # raised with each new kind of record that every scheduler must be able to read
+READ_FORMAT_VERSION: Final = (
+    1  # raised with each new kind of record that every scheduler must be able to read
+)
 
 Stored: TypeAlias = (
     Assignment
@@ -72,7 +74,7 @@ Stored: TypeAlias = (
 
 _StoredT = TypeVar("_StoredT")
 
-CLASSES: Final[dict[Kind, type]] = {
+RECORD_CLASSES: Final[dict[Kind, type]] = {
     Kind.CLUSTER: ClusterRecord,
     Kind.KEYRING: records.KeyringRecord,
     Kind.LEADER: records.LeaderRecord,
@@ -131,7 +133,7 @@ def decode(item: Item) -> tuple[ParsedKey, Stored] | None:
         return None
     if key.kind in TEXT_KINDS:
         return key, decode_as(item, str)
-    cls = CLASSES.get(key.kind)
+    cls = RECORD_CLASSES.get(key.kind)
     return None if cls is None else (key, decode_as(item, cls))
 
 

@@ -24,15 +24,15 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Put
 
 __all__ = [
-    "APART_BYTES_MIN",
-    "Environments",
+    "SHARED_BYTES_MIN",
+    "EnvironmentEncoder",
     "environment_bytes",
     "environment_of",
     "reference_of",
     "with_environment",
 ]
 
-APART_BYTES_MIN: Final = 4_096  # smaller ones are not worth a key of their own
+SHARED_BYTES_MIN: Final = 4_096  # smaller ones are not worth a key of their own
 INLINE_BYTES_MAX: Final = 524_288  # of all environments of one write; it has a transaction of 1 MiB
 _DIGEST_PREFIX: Final = "sha256:"
 _DIGEST_DIGITS: Final = 64
@@ -65,7 +65,7 @@ def with_environment(record: ServiceRecord, variables: tuple[EnvVar, ...]) -> Se
     return dataclasses.replace(record, spec=dataclasses.replace(spec, task=task))
 
 
-class Environments:
+class EnvironmentEncoder:
     """Decides which environments one write of a project shares, and encodes its revisions.
 
     Attributes:
@@ -94,7 +94,7 @@ class Environments:
         """Return a revision as it is stored."""
         variables = environment_of(record)
         key = self._existing_key(record)
-        if key is None and self._should_share and environment_bytes(variables) >= APART_BYTES_MIN:
+        if key is None and self._should_share and environment_bytes(variables) >= SHARED_BYTES_MIN:
             key = self._keys.get(variables) or self._queue_environment(variables)
         if key is None:
             return encode(record)

@@ -48,7 +48,7 @@ from dray.scheduler.store.core.records import (
 )
 from dray.views import User
 
-__all__ = ["JobVerdict", "Leader", "Snapshot", "VolumeKey", "differing"]
+__all__ = ["JobVerdict", "Leader", "Snapshot", "VolumeKey", "differing_keys"]
 
 _Key = TypeVar("_Key")
 
@@ -174,7 +174,7 @@ class Snapshot:
         return tuple(dict.fromkeys(addresses))[:ADDRESSES_MAX]
 
 
-def differing(before: Mapping[_Key, object], after: Mapping[_Key, object]) -> list[_Key]:
+def differing_keys(before: Mapping[_Key, object], after: Mapping[_Key, object]) -> list[_Key]:
     """Return the keys whose values are not the same object in two snapshots' mappings.
 
     Snapshots share what did not change between them.

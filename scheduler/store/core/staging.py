@@ -44,9 +44,9 @@ __all__ = [
     "PART_KEYS_MAX",
     "Claim",
     "claim",
-    "cut",
-    "settle",
+    "finish_staged_change",
     "size_of",
+    "split_into_transactions",
     "stage",
     "store_ahead",
 ]
@@ -63,7 +63,7 @@ def size_of(operation: Operation) -> int:
     return len(operation.key) + (len(operation.value) if isinstance(operation, Put) else 0)
 
 
-def cut(operations: Iterable[Operation]) -> Iterator[tuple[Operation, ...]]:
+def split_into_transactions(operations: Iterable[Operation]) -> Iterator[tuple[Operation, ...]]:
     """Split writes into groups that fit into one transaction each."""
     part: list[Operation] = []
     left_bytes = PART_BYTES_MAX
@@ -80,14 +80,14 @@ def cut(operations: Iterable[Operation]) -> Iterator[tuple[Operation, ...]]:
 
 async def store_ahead(store: Store, puts: Iterable[Put]) -> None:
     """Store values that have no effect before something refers to them."""
-    for part in cut(puts):
+    for part in split_into_transactions(puts):
         await store.commit(Txn((), part, applies_once=True))
 
 
 async def claim(store: Store, claims: Iterable[Claim]) -> Conflict | None:
     """Reserve keys before a change; return the conflict if one is already taken."""
     compares = {put.key: compare for compare, put in claims}
-    for part in cut(put for _, put in claims):
+    for part in split_into_transactions(put for _, put in claims):
         txn = Txn(tuple(compares[put.key] for put in part), part, applies_once=True)
         outcome = await store.commit(txn)
         if isinstance(outcome, Conflict) and not _is_own_write(outcome, part):
@@ -108,7 +108,7 @@ async def stage(
     store: Store, change_id: RequestId, operations: Iterable[Operation]
 ) -> PendingRecord:
     """Store the writes of a change; return the record that makes them take effect."""
-    for number, part in enumerate(cut(operations)):
+    for number, part in enumerate(split_into_transactions(operations)):
         writes = tuple(
             StagedWrite(operation.key, operation.value if isinstance(operation, Put) else None)
             for operation in part
@@ -118,7 +118,7 @@ async def stage(
     return PendingRecord(change_id)
 
 
-async def settle(store: Store, project: str) -> StoreRevision | None:
+async def finish_staged_change(store: Store, project: str) -> StoreRevision | None:
     """Apply the remaining writes of a project's staged change; return the final revision.
 
     Safe to call concurrently. None: there is nothing to do, or another caller finished it.

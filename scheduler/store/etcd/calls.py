@@ -29,21 +29,21 @@ from dray.errors import (
 )
 from dray.log import Logger
 from dray.retry import Backoff
-from dray.scheduler.store.etcd.errors import Verdict, refusal, verdict
+from dray.scheduler.store.etcd.errors import FailureKind, classify_failure, refusal_error
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import ETCD_PINGS, Tls, client_channel
 
 __all__ = [
-    "ANSWER_BYTES_MAX",
+    "RESPONSE_BYTES_MAX",
     "Effect",
     "Endpoint",
     "Endpoints",
     "EtcdLimits",
     "Login",
-    "Lost",
     "Method",
-    "NotDone",
-    "failure_of",
+    "NotApplied",
+    "OutcomeUnknown",
+    "classify_rpc_error",
     "is_task_cancelled",
 ]
 
@@ -52,7 +52,7 @@ A = TypeVar("A", bound=Message)
 T = TypeVar("T")
 
 # The largest response is to a conflict: 128 compared keys of at most 1.5 MiB each.
-ANSWER_BYTES_MAX: Final = 256 * 1_048_576
+RESPONSE_BYTES_MAX: Final = 256 * 1_048_576
 # Connect timeout in the first pass over the servers, doubled in each further pass, so that a dead
 # host does not delay the next one. Connecting continues in the background.
 _FIRST_CONNECT_TIMEOUT_S: Final = 0.4
@@ -90,7 +90,7 @@ class EtcdLimits:
     call_s: float = 7.0
     attempt_s: float = 2.0
     write_s: float = 3.0
-    again_s: float = 0.5
+    idempotent_write_s: float = 0.5
     away_s: float = 2.0
     connect_s: float = 2.0
     pause: Backoff = _RETRY_BACKOFF
@@ -99,7 +99,7 @@ class EtcdLimits:
         """Check that the limits fit into one another."""
         assert 0 < self.attempt_s <= self.call_s
         assert 0 < self.write_s <= self.call_s
-        assert self.again_s > 0
+        assert self.idempotent_write_s > 0
         assert self.away_s > 0
         assert 0 < self.connect_s <= self.call_s
 
@@ -143,24 +143,26 @@ class Effect(enum.Enum):
     ONCE = 3  # a write that must not be applied twice
 
 
-class NotDone(Exception):
+class NotApplied(Exception):
     """An attempt failed; its request was provably not applied."""
 
 
-class Lost(Exception):
+class OutcomeUnknown(Exception):
     """An attempt failed; its request may have been applied."""
 
 
-def failure_of(err: grpc.aio.AioRpcError, address: HostPort) -> NotDone | Lost | DrayError:
+def classify_rpc_error(
+    err: grpc.aio.AioRpcError, address: HostPort
+) -> NotApplied | OutcomeUnknown | DrayError:
     """Convert a gRPC failure to the exception that classifies it."""
     details = err.details() or ""
-    match verdict(err.code(), details):
-        case Verdict.NOT_DONE:
-            return NotDone(f"{address}: {details}")
-        case Verdict.LOST:
-            return Lost(f"{address}: {err.code().name}: {details}")
-        case Verdict.REFUSED:
-            return refusal(err.code(), details)
+    match classify_failure(err.code(), details):
+        case FailureKind.NOT_DONE:
+            return NotApplied(f"{address}: {details}")
+        case FailureKind.LOST:
+            return OutcomeUnknown(f"{address}: {err.code().name}: {details}")
+        case FailureKind.REFUSED:
+            return refusal_error(err.code(), details)
 
 
 class Endpoint:
@@ -186,13 +188,13 @@ class Endpoint:
             async with asyncio.timeout(connect_s):
                 while state is not _READY:
                     if state in _FAILED_STATES:
-                        raise NotDone(f"{self.address}: no connection")
+                        raise NotApplied(f"{self.address}: no connection")
                     await self._channel.wait_for_state_change(state)
                     state = self._channel.get_state(try_to_connect=True)
         except TimeoutError as err:
-            raise NotDone(f"{self.address}: no connection in {connect_s:g} s") from err
+            raise NotApplied(f"{self.address}: no connection in {connect_s:g} s") from err
         except grpc.aio.UsageError as err:
-            raise NotDone(f"{self.address}: the store was closed") from err
+            raise NotApplied(f"{self.address}: the store was closed") from err
 
     async def unary(
         self, method: Method[Q, A], request: Q, timeout_s: float, *, needs_leader: bool = True
@@ -283,7 +285,7 @@ class Endpoints:
             address,
             self._tls,
             insecure=self._insecure,
-            message_bytes_max=ANSWER_BYTES_MAX,
+            message_bytes_max=RESPONSE_BYTES_MAX,
             pings=ETCD_PINGS,
         )
         return Endpoint(address, channel, lambda: self._token)
@@ -350,7 +352,7 @@ class Endpoints:
             case Effect.NONE:
                 return self.limits.attempt_s
             case Effect.SAME_TWICE:
-                first_s = self.limits.again_s + size_bytes / _BYTES_PER_S
+                first_s = self.limits.idempotent_write_s + size_bytes / _BYTES_PER_S
                 return first_s * 2.0 ** (tried // len(self.all))
             case Effect.ONCE:
                 return self.limits.write_s
@@ -387,16 +389,16 @@ class Endpoints:
             endpoint = self.current
             try:
                 if self.is_closed:
-                    raise NotDone("the store is closed")
+                    raise NotApplied("the store is closed")
                 connect_s = _FIRST_CONNECT_TIMEOUT_S * 2.0 ** (failures // len(self.all))
                 left_s = deadline_s - clock()
                 await endpoint.connected(min(self.limits.connect_s, connect_s, left_s))
                 is_reached = True
                 return await self._run_attempt(attempt, endpoint, deadline_s - clock())
-            except (NotDone, Lost) as err:
+            except (NotApplied, OutcomeUnknown) as err:
                 self.failed(endpoint)
                 failures += 1
-                is_lost = is_lost or isinstance(err, Lost)
+                is_lost = is_lost or isinstance(err, OutcomeUnknown)
                 pause_s = self.pause_s(failures)
                 is_unreachable = not is_reached and failures >= len(self.all)
                 is_last = clock() + pause_s >= (unreachable_at_s if is_unreachable else deadline_s)
@@ -416,13 +418,13 @@ class Endpoints:
         except grpc.aio.AioRpcError as err:
             if self._is_token_expired(err):
                 self._token = ""
-                raise NotDone(f"{endpoint.address}: the log-in has expired") from err
-            raise failure_of(err, endpoint.address) from err
+                raise NotApplied(f"{endpoint.address}: the log-in has expired") from err
+            raise classify_rpc_error(err, endpoint.address) from err
         except asyncio.CancelledError as err:
             if is_task_cancelled():
                 raise
             # The store was closed, or this server was removed from the cluster.
-            raise Lost(f"{endpoint.address}: the connection was closed") from err
+            raise OutcomeUnknown(f"{endpoint.address}: the connection was closed") from err
 
     async def log_in(self, endpoint: Endpoint, left_s: float, *, afresh: bool = False) -> None:
         """Get an auth token for later calls, if there is a user and no token yet.

@@ -23,10 +23,10 @@ from dray.errors import (
 )
 from dray.scheduler.store.interface import Compacted, LeaseLost
 
-__all__ = ["UNHEALTHY", "Verdict", "refusal", "verdict"]
+__all__ = ["UNHEALTHY", "FailureKind", "classify_failure", "refusal_error"]
 
 
-class Verdict(enum.Enum):
+class FailureKind(enum.Enum):
     """The outcome of a request whose call failed."""
 
     NOT_DONE = 1  # never sent, or rejected unprocessed: safe to retry on any server
@@ -61,14 +61,14 @@ _NO_SPACE_HINT: Final = (
 )
 
 
-def verdict(code: grpc.StatusCode, details: str) -> Verdict:
+def classify_failure(code: grpc.StatusCode, details: str) -> FailureKind:
     """Classify the outcome of a failed call."""
     if any(text in details for text in _NOT_APPLIED_MESSAGES):
-        return Verdict.NOT_DONE
-    return Verdict.LOST if code in _LOST_CODES else Verdict.REFUSED
+        return FailureKind.NOT_DONE
+    return FailureKind.LOST if code in _LOST_CODES else FailureKind.REFUSED
 
 
-def refusal(code: grpc.StatusCode, details: str) -> DrayError:
+def refusal_error(code: grpc.StatusCode, details: str) -> DrayError:
     """Return the error for a refused request, which changed nothing."""
     text = f"etcd refused: {details}"
     match code:

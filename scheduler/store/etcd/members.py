@@ -28,7 +28,7 @@ from dray.scheduler.store.etcd.errors import UNHEALTHY
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls
 
-__all__ = ["EtcdMember", "EtcdMembers", "cluster_text", "list_members"]
+__all__ = ["EtcdMember", "EtcdMembers", "format_initial_cluster", "list_members"]
 
 _T = TypeVar("_T")
 
@@ -49,10 +49,10 @@ _PROMOTE: Final[Method[pb.MemberPromoteRequest, pb.MemberPromoteResponse]] = Met
 )
 
 # A change is refused until all servers have been connected for 5 s, so a call outlasts that.
-LIMITS: Final = EtcdLimits(
-    call_s=15.0, again_s=5.0, away_s=5.0, pause=Backoff(first_s=0.25, max_s=1.0)
+MEMBERSHIP_TIMEOUTS: Final = EtcdLimits(
+    call_s=15.0, idempotent_write_s=5.0, away_s=5.0, pause=Backoff(first_s=0.25, max_s=1.0)
 )
-LOOK_AGAIN_S: Final = 0.5
+RETRY_INTERVAL_S: Final = 0.5
 
 # etcd's error messages, which are part of its API.
 _URL_TAKEN: Final = "Peer URLs already exists"
@@ -84,7 +84,7 @@ class EtcdMember:
     client_urls: tuple[str, ...] = ()
 
 
-def cluster_text(members: Sequence[EtcdMember], peer_url: str, name: str) -> str:
+def format_initial_cluster(members: Sequence[EtcdMember], peer_url: str, name: str) -> str:
     """Return etcd's `initial-cluster` value for the member with a peer URL.
 
     Args:
@@ -109,7 +109,11 @@ class EtcdMembers:
     """A client of one etcd cluster's membership API."""
 
     def __init__(
-        self, addresses: Sequence[HostPort], tls: Tls | None, *, limits: EtcdLimits = LIMITS
+        self,
+        addresses: Sequence[HostPort],
+        tls: Tls | None,
+        *,
+        limits: EtcdLimits = MEMBERSHIP_TIMEOUTS,
     ) -> None:
         """Make a client; nothing is sent before the first call. Needs a running event loop.
 
@@ -170,7 +174,7 @@ class EtcdMembers:
             known = None
         if known is None:
             members = await self._add(peer_url, wait_s)
-        return cluster_text(members, peer_url, name)
+        return format_initial_cluster(members, peer_url, name)
 
     async def _add(self, peer_url: str, wait_s: float) -> tuple[EtcdMember, ...]:
         request = pb.MemberAddRequest(peer_urls=[peer_url], is_learner=True)
@@ -293,7 +297,7 @@ async def _retry_while(
                 raise
             if clock() >= deadline_s:
                 raise DeadlineExceeded(error.message) from error
-        await asyncio.sleep(LOOK_AGAIN_S)
+        await asyncio.sleep(RETRY_INTERVAL_S)
 
 
 def _members_down_error(error: Unavailable, refused: str) -> DrayError:

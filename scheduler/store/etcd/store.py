@@ -25,10 +25,10 @@ from dray.scheduler.store.etcd.calls import (
     Endpoints,
     EtcdLimits,
     Login,
-    Lost,
     Method,
-    NotDone,
-    failure_of,
+    NotApplied,
+    OutcomeUnknown,
+    classify_rpc_error,
 )
 from dray.scheduler.store.etcd.members import EtcdMember, list_members
 from dray.scheduler.store.etcd.messages import (
@@ -202,12 +202,12 @@ class EtcdStore:
                 await call.write(pb.LeaseKeepAliveRequest(id=lease))
                 response = await call.read()
             except asyncio.InvalidStateError as err:
-                raise Lost(f"{endpoint.address}: the stream ended") from err
+                raise OutcomeUnknown(f"{endpoint.address}: the stream ended") from err
             finally:
                 call.cancel()
             if isinstance(response, pb.LeaseKeepAliveResponse):
                 return response
-            raise Lost(f"{endpoint.address}: the stream ended without an answer")
+            raise OutcomeUnknown(f"{endpoint.address}: the stream ended without an answer")
 
         response = await self._endpoints.call(attempt, what=_KEEP_ALIVE.path, effect=Effect.NONE)
         if response.ttl_s <= 0:
@@ -248,10 +248,10 @@ class EtcdStore:
             response = await endpoint.unary(
                 _STATUS, pb.StatusRequest(), limits.attempt_s, needs_leader=False
             )
-        except NotDone as err:
+        except NotApplied as err:
             return _unhealthy_member(endpoint, str(err))
         except grpc.aio.AioRpcError as err:
-            return _unhealthy_member(endpoint, str(failure_of(err, endpoint.address)))
+            return _unhealthy_member(endpoint, str(classify_rpc_error(err, endpoint.address)))
         return member_of(str(endpoint.address), response), StoreRevision(response.header.revision)
 
     async def members(self) -> tuple[EtcdMember, ...]:

@@ -30,10 +30,10 @@ from dray.model import StoreRevision
 from dray.scheduler.store.etcd.calls import (
     Endpoint,
     Endpoints,
-    Lost,
     Method,
-    NotDone,
-    failure_of,
+    NotApplied,
+    OutcomeUnknown,
+    classify_rpc_error,
     is_task_cancelled,
 )
 from dray.scheduler.store.etcd.messages import change_of, watch_request
@@ -95,7 +95,7 @@ class EtcdWatch(AsyncIterator[Changes]):
         try:
             while not self._ready:
                 if self._is_over:
-                    self._hang_up()
+                    self._close_stream()
                     raise StopAsyncIteration
                 await self._advance()
         finally:
@@ -112,7 +112,7 @@ class EtcdWatch(AsyncIterator[Changes]):
         """Close the watch and its stream; its reader stops. Idempotent."""
         self._is_ended = True
         self._ready.clear()
-        self._hang_up()
+        self._close_stream()
 
     async def _advance(self) -> None:
         """Open the stream or read its next message; after a failure the next call opens another."""
@@ -122,15 +122,15 @@ class EtcdWatch(AsyncIterator[Changes]):
             else:
                 self._take(await self._message(self._call))
                 self._failures = 0
-        except (NotDone, Lost) as err:
-            self._hang_up()
+        except (NotApplied, OutcomeUnknown) as err:
+            self._close_stream()
             if not self._is_over:
-                await self._mend(err)
+                await self._fail_over(err)
         except BaseException:
-            self._hang_up()
+            self._close_stream()
             raise
 
-    async def _mend(self, err: Exception) -> None:
+    async def _fail_over(self, err: Exception) -> None:
         """Fail over to another server, with a backoff when all have failed."""
         endpoints = self._endpoints
         if self._endpoint is not None:
@@ -147,25 +147,27 @@ class EtcdWatch(AsyncIterator[Changes]):
         try:
             await self._endpoints.log_in(self._endpoint, limits.attempt_s, afresh=True)
         except grpc.aio.AioRpcError as err:
-            raise failure_of(err, self._endpoint.address) from err
+            raise classify_rpc_error(err, self._endpoint.address) from err
         self._call = call = self._endpoint.stream(WATCH)
         try:
             async with asyncio.timeout(limits.attempt_s):
                 request = watch_request(self._prefix, max(self._after, 1))
                 created = await self._message(call, request)
         except TimeoutError as err:
-            raise Lost(f"{self._endpoint.address}: no answer to a watch") from err
+            raise OutcomeUnknown(f"{self._endpoint.address}: no answer to a watch") from err
         if not created.created:
-            raise Lost(f"{self._endpoint.address}: the first answer of a watch is not `created`")
+            raise OutcomeUnknown(
+                f"{self._endpoint.address}: the first answer of a watch is not `created`"
+            )
         if created.header.revision < self._after:
-            await self._refuse_older_store()
+            await self._check_not_restored()
         self._take(created)
 
-    async def _refuse_older_store(self) -> None:
+    async def _check_not_restored(self) -> None:
         try:
             revision = await self._store_revision()
         except (DeadlineExceeded, Unavailable) as err:
-            raise Lost(str(err)) from err
+            raise OutcomeUnknown(str(err)) from err
         if revision < self._after:
             raise Compacted(
                 f"the store is at revision {revision}, before {self._after} which was seen: "
@@ -183,16 +185,16 @@ class EtcdWatch(AsyncIterator[Changes]):
                 await call.write(request)
             message = await call.read()
         except grpc.aio.AioRpcError as err:
-            raise failure_of(err, self._endpoint.address) from err
+            raise classify_rpc_error(err, self._endpoint.address) from err
         except asyncio.InvalidStateError as err:
-            raise Lost(f"{self._endpoint.address}: the stream ended") from err
+            raise OutcomeUnknown(f"{self._endpoint.address}: the stream ended") from err
         except asyncio.CancelledError as err:
             if call.cancelled() and not is_task_cancelled():
-                raise Lost(f"{self._endpoint.address}: the stream was cancelled") from err
+                raise OutcomeUnknown(f"{self._endpoint.address}: the stream was cancelled") from err
             raise
         if isinstance(message, pb.WatchResponse):
             return message
-        raise Lost(f"{self._endpoint.address}: the stream ended")
+        raise OutcomeUnknown(f"{self._endpoint.address}: the stream ended")
 
     def _take(self, message: pb.WatchResponse) -> None:
         """Add a message's changes to those that are ready.
@@ -210,7 +212,7 @@ class EtcdWatch(AsyncIterator[Changes]):
         if message.canceled:
             if "permission denied" in message.cancel_reason:
                 raise PermissionDenied(f"etcd refused a watch: {message.cancel_reason}")
-            raise Lost(f"the watch was cancelled: {message.cancel_reason}")
+            raise OutcomeUnknown(f"the watch was cancelled: {message.cancel_reason}")
         for event in message.events:
             self._add(event)
         if not message.fragment:
@@ -237,7 +239,7 @@ class EtcdWatch(AsyncIterator[Changes]):
             self._ready.append(Changes(revision, tuple(self._partial)))
             self._partial = []
 
-    def _hang_up(self) -> None:
+    def _close_stream(self) -> None:
         """Drop the stream and incomplete changes; those that are ready stay."""
         call, self._call = self._call, None
         self._partial = []

@@ -37,11 +37,11 @@ from dray.model import (
 from dray.names import NodeId, RandomIds, SchedulerId, TaskId
 from dray.node_messages import OpenRelay
 from dray.scheduler.access.callers import Callers
-from dray.scheduler.access.certificates import Certificates, sealed
-from dray.scheduler.api.context import Environment
+from dray.scheduler.access.certificates import Certificates, encrypt_ca
+from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.core.interfaces import (
     LeaderInfo,
-    LeaderMemory,
+    LeaderState,
     Relay,
     RelayInput,
     RelayOutput,
@@ -139,7 +139,7 @@ class FakeLeadership:
     """
 
     info: LeaderInfo | None = None
-    held: LeaderMemory | None = None
+    held: LeaderState | None = None
     ended: list[tuple[NodeId, tuple[TaskId, ...]]] = field(default_factory=list)
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -147,11 +147,11 @@ class FakeLeadership:
         """Return who leads."""
         return self.info
 
-    def memory(self) -> LeaderMemory | None:
+    def memory(self) -> LeaderState | None:
         """Return what is held."""
         return self.held
 
-    async def wait_memory(self, after: LeaderMemory | None) -> LeaderMemory | None:
+    async def wait_memory(self, after: LeaderState | None) -> LeaderState | None:
         """Wait for another memory."""
         while self.held is after:
             await self.changed.wait()
@@ -163,7 +163,7 @@ class FakeLeadership:
             raise NotLeader("another scheduler leads")
         self.ended.append((node_id, task_ids))
 
-    def become(self, info: LeaderInfo | None, held: LeaderMemory | None) -> None:
+    def become(self, info: LeaderInfo | None, held: LeaderState | None) -> None:
         """Change who leads and what is held."""
         self.info, self.held = info, held
         event, self.changed = self.changed, asyncio.Event()
@@ -206,7 +206,7 @@ class ApiScheduler:
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
         """Run the mirror and the server."""
-        environment = Environment(
+        environment = ApiEnvironment(
             self.scheduler_id,
             "0.1.0",
             self.store,
@@ -292,7 +292,7 @@ class Cluster:
 
     def lead(self, **changes: object) -> None:
         """Let the first scheduler lead, with what the nodes report."""
-        memory = replace(LeaderMemory(self.observed), **changes)  # type: ignore[arg-type]
+        memory = replace(LeaderState(self.observed), **changes)  # type: ignore[arg-type]
         for scheduler in self.schedulers:
             is_first = scheduler is self.first
             scheduler.leadership.become(self.first.info, memory if is_first else None)
@@ -398,7 +398,7 @@ async def _found(made: Cluster, authority: Authority) -> None:
     """Make an authority the cluster's own."""
     now_unix_s = SystemClock().unix_s()
     sealer = made.first.sealer
-    own = (sealed(authority, sealer, now_unix_s),)
+    own = (encrypt_ca(authority, sealer, now_unix_s),)
     record = AuthorityRecord(own, own)
     root = User("root", Role.ADMIN)
     writes = (Put(keys.AUTHORITY, encode(record)), Put(keys.user_key("root"), encode(root)))

@@ -15,8 +15,8 @@ from dray.client import Write
 from dray.clock import SystemClock
 from dray.errors import DrayError, ErrorCode, PermissionDenied, Unavailable
 from dray.model import Availability
-from dray.scheduler.access.core.permissions import CALLS, ROLES, Right
-from dray.scheduler.api.core.events import desired_events
+from dray.scheduler.access.core.permissions import RIGHT_BY_RPC, RIGHTS_BY_ROLE, Right
+from dray.scheduler.api.core.events import desired_state_events
 from dray.scheduler.store.core import keys
 from dray.tls import Tls, client_channel
 from dray.views import ImageFetch, Role, TokenKind, User
@@ -194,7 +194,7 @@ async def test_a_write_keeps_who_made_it(authority):
                 removed = (await made.writer.get(keys.CLUSTER)).revision
                 await made.first.mirror.wait_revision(removed)
             after = made.first.mirror.snapshot
-            told = [*desired_events(before, applied), *desired_events(applied, after)]
+            told = [*desired_state_events(before, applied), *desired_state_events(applied, after)]
             assert [(each.reason, each.by) for each in told] == [
                 ("project created", "dan"),
                 ("service created", "dan"),
@@ -252,7 +252,7 @@ STREAMS = {
 
 def test_the_table_has_every_call():
     """A call that is missing would be for admins alone."""
-    assert set(CALLS) == set(METHODS_BY_NAME)
+    assert set(RIGHT_BY_RPC) == set(METHODS_BY_NAME)
 
 
 @pytest.mark.parametrize("role", list(Role), ids=lambda role: role.name.lower())
@@ -274,8 +274,10 @@ async def check_calls(authority, role):
             await root.set_user(User("somebody", role, projects))
         tls = user(authority, "somebody")
         found = {method for method in sorted(METHODS_BY_NAME) if await refused(made, tls, method)}
-        expected = {method for method, right in CALLS.items() if right not in ROLES[role]}
+        expected = {
+            method for method, right in RIGHT_BY_RPC.items() if right not in RIGHTS_BY_ROLE[role]
+        }
         if role is Role.DEPLOYER:
-            expected |= {each for each, right in CALLS.items() if right is Right.DEPLOY}
+            expected |= {each for each, right in RIGHT_BY_RPC.items() if right is Right.DEPLOY}
             expected -= {"LoadImage", "FetchImage", "InspectImages"}
         assert found == expected

@@ -20,7 +20,7 @@ from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.names import SchedulerId
 from dray.scheduler.access.certificates import Certificates
-from dray.scheduler.access.core.authorities import SIGNS_AFTER_S
+from dray.scheduler.access.core.ca_rotation import SIGNS_AFTER_S
 from dray.tls import Tls
 from dray.views import TokenKind
 from tests.builders import a_node, node_id

@@ -34,7 +34,7 @@ from dray.model import (
     ServiceModeKind,
     ServiceRevision,
 )
-from dray.scheduler.planning.jobs.runs import run_of
+from dray.scheduler.planning.jobs.runs import build_run_service
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import JobVerdict
@@ -354,7 +354,9 @@ async def test_a_stop_of_a_project_suspends_its_schedules() -> None:
         await with_nodes(made, 1)
         await client.apply_project(project_of(a_service("web"), dump))
         key = a_key("dump-run-1")
-        run = run_of(made.first.mirror.snapshot.services[a_key("dump")], JobRun("dump", 1, 60), 60)
+        run = build_run_service(
+            made.first.mirror.snapshot.services[a_key("dump")], JobRun("dump", 1, 60), 60
+        )
         await made.write(Put(keys.service_key(key), encode(run)))
         await made.assign({1: [a_task(1, a_slot(1, "dump-run-1"))]})
         status, _, err = await typed(made, "stop", "-p", "shop", "--timeout", "1")

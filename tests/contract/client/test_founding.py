@@ -10,7 +10,7 @@ from dray.access.authority import Authority
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
-from dray.scheduler.founding import found_in
+from dray.scheduler.bootstrap import bootstrap_in_store
 from dray.scheduler.init import Ranges
 
 NOW_S = SystemClock().unix_s()
@@ -21,12 +21,12 @@ async def test_founding_is_repeated_without_harm(new_store):
     store, storage = new_store(), Authority.new(NOW_S)
     sealer = Sealer(b"k" * KEY_BYTES, secrets.token_bytes)
     try:
-        first = await found_in(store, sealer, storage, "admin", Ranges(), NOW_S)
-        again = await found_in(store, sealer, storage, "admin", Ranges(), NOW_S)
+        first = await bootstrap_in_store(store, sealer, storage, "admin", Ranges(), NOW_S)
+        again = await bootstrap_in_store(store, sealer, storage, "admin", Ranges(), NOW_S)
         assert again.cluster == first.cluster
         assert again.authority.pem == first.authority.pem
         other = Sealer(b"o" * KEY_BYTES, secrets.token_bytes)
         with pytest.raises(FailedPrecondition):
-            await found_in(store, other, storage, "admin", Ranges(), NOW_S)
+            await bootstrap_in_store(store, other, storage, "admin", Ranges(), NOW_S)
     finally:
         await store.close()

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from dray.access.authority import Authority
-from dray.cli.access.joining import enter
+from dray.cli.access.joining import join_with_token
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.steps import Steps
-from dray.cli.machine.supervision.services import Unattended
+from dray.cli.machine.steps import SetupSteps
+from dray.cli.machine.supervision.services import ForegroundServices
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
 from dray.views import TokenKind
@@ -27,9 +27,13 @@ async def test_a_machine_whose_clock_is_off_is_told() -> None:
             token = await token_for(root, authority, TokenKind.WORKER)
         made.clock.ahead_s = 3_000.0
         with pytest.raises(FailedPrecondition, match="clock is 50 min behind the cluster's"):
-            await enter(made.first.address, token.text, node_id=node_id(1), node_name="n1")
+            await join_with_token(
+                made.first.address, token.text, node_id=node_id(1), node_name="n1"
+            )
         made.clock.ahead_s = 0.0
-        found = await enter(made.first.address, token.text, node_id=node_id(1), node_name="n1")
+        found = await join_with_token(
+            made.first.address, token.text, node_id=node_id(1), node_name="n1"
+        )
         assert found.reply.name == "n1"
 
 
@@ -43,16 +47,16 @@ async def test_a_machine_of_another_cluster_is_not_let_in() -> None:
         token = await token_for(root, authority, TokenKind.WORKER)
         host, own = made.first.address, {"node_id": node_id(1), "node_name": "n1"}
         with pytest.raises(FailedPrecondition, match="this is cluster"):
-            await enter(host, token.text, **own, cluster_id=an_id(99))
+            await join_with_token(host, token.text, **own, cluster_id=an_id(99))
         assert (await root.list_nodes()).nodes == ()
-        await enter(host, token.text, **own, cluster_id=CLUSTER_ID)
+        await join_with_token(host, token.text, **own, cluster_id=CLUSTER_ID)
         assert [each.record.name for each in (await root.list_nodes()).nodes] == ["n1"]
 
 
 async def test_a_new_machine_takes_a_restored_cluster_over(tmp_path: Path) -> None:
     """Its registry has the old machines, so the first manager's node joins like any other."""
     authority = Authority.new(SystemClock().unix_s())
-    steps = Steps(Layout(tmp_path), Unattended(Layout(tmp_path)), pytest.fail)
+    steps = SetupSteps(Layout(tmp_path), ForegroundServices(Layout(tmp_path)), pytest.fail)
     async with cluster(authority=authority) as made:
         admin = user(authority, "root")
         given = (made.first.address, "new", node_id(9), authority, admin)

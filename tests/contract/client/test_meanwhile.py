@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
-from dray.cli.wait.overwritten import tell_overwritten, was_replaced
+from dray.cli.wait.overwritten import warn_about_overwritten, was_replaced
 from dray.client import Client
 from dray.model import ProjectSpec
 from dray.scheduler.store.interface import Store
@@ -28,7 +28,7 @@ def a_file(image: str) -> ProjectSpec:
 async def told(client: Client, reply: ApplyProjectResponse, read_ago_s: float) -> str:
     """Return what is said right after a write."""
     context = Context(CliSettings.load({}, {}), io.StringIO(), err := io.StringIO())
-    await tell_overwritten(client, context, "shop", reply.services, read_ago_s)
+    await warn_about_overwritten(client, context, "shop", reply.services, read_ago_s)
     return err.getvalue()
 
 

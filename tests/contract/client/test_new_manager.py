@@ -10,7 +10,7 @@ from dray.access.authority import Authority
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
 from dray.model import StoreRevision
-from dray.scheduler.api.context import Environment
+from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.store.interface import StoreMember, StoreStatus
 from tests.contract.client import rig
 from tests.contract.client.test_access import user
@@ -29,8 +29,8 @@ def _authority(monkeypatch):
     async def remove_member(name):
         pytest.fail(f"{name} is removed")
 
-    own = partial(Environment, remove_member=remove_member, current_status=current_status)
-    monkeypatch.setattr(rig, "Environment", own)
+    own = partial(ApiEnvironment, remove_member=remove_member, current_status=current_status)
+    monkeypatch.setattr(rig, "ApiEnvironment", own)
     return Authority.new(SystemClock().unix_s())
 
 

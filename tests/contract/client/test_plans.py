@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.wait.drained import stays
+from dray.cli.wait.drained import describe_unmovable_tasks
 from dray.client import Client, Write
 from dray.errors import InvalidRequest, RevisionConflict
 from dray.model import (
@@ -100,7 +100,7 @@ async def test_what_cannot_leave_a_drained_node_is_told() -> None:
         await made.assign({1: [a_task(1), a_task(2, a_slot(2))]})
         made.report(running(a_task(1)), running(a_task(2, a_slot(2))))
         made.lead()
-        assert await stays(client, "n1") == (
+        assert await describe_unmovable_tasks(client, "n1") == (
             "2 tasks stay until another node can take them (shop/web); "
             "`dray explain shop/web` says why"
         )
@@ -124,7 +124,7 @@ async def test_a_drain_tells_what_it_would_move() -> None:
         await made.assign({1: [a_task(1)]})
         made.report(running(a_task(1)))
         made.lead()
-        assert not await stays(client, "n1")
+        assert not await describe_unmovable_tasks(client, "n1")
         reply = await client.update_node("n1", DRY, availability=Availability.DRAIN)
         assert reply.node is not None
         assert reply.node.record.availability is Availability.DRAIN

@@ -40,7 +40,7 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import ClusterId
-from dray.scheduler.api.core.state import UNCHECKED
+from dray.scheduler.api.core.state import HEALTH_PENDING_REASON
 from dray.scheduler.planning.reconcile import NodeObservation
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
@@ -135,7 +135,7 @@ async def test_tasks_are_shown_as_they_are_by_any_scheduler() -> None:
         service = (await client.get_service("shop", "web")).service
         assert service is not None
         assert (service.desired, service.is_converged) == (3, False)
-        assert service.problems == ("no node has 2 GiB of memory", UNCHECKED)
+        assert service.problems == ("no node has 2 GiB of memory", HEALTH_PENDING_REASON)
         assert states(await client.list_tasks(node="n2")) == [(2, SlotState.RUNNING)]
 
 
@@ -282,7 +282,7 @@ async def test_a_rollout_that_is_watched_has_not_converged() -> None:
         (Health.NONE, 0, True, ()),
         (Health.NONE, 1, False, ()),
         (Health.HEALTHY, 1, True, ()),
-        (Health.STARTING, 0, False, (UNCHECKED,)),
+        (Health.STARTING, 0, False, (HEALTH_PENDING_REASON,)),
     ],
 )
 async def test_a_leaders_clock_that_is_set_back_keeps_nobody_waiting(

@@ -9,7 +9,7 @@ import pytest
 
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
-from dray.cli.wait.removed import after_removal
+from dray.cli.wait.removed import retry_after_removal
 from dray.client import Write
 from dray.errors import FailedPrecondition, RevisionConflict
 from dray.scheduler.store.core import keys
@@ -29,7 +29,7 @@ async def test_a_project_is_applied_when_its_last_one_is_gone() -> None:
         with pytest.raises(FailedPrecondition, match="is being removed"):
             await client.apply_project(spec)  # what an older client is told
         again = asyncio.create_task(
-            after_removal(client, context, "shop", 30.0, lambda: client.apply_project(spec))
+            retry_after_removal(client, context, "shop", 30.0, lambda: client.apply_project(spec))
         )
         while not context.err.getvalue():  # type: ignore[attr-defined]
             await asyncio.sleep(0.01)
@@ -47,7 +47,7 @@ async def test_another_refusal_is_not_waited_for() -> None:
         spec = project_of(a_service("web"))
         await client.apply_project(spec)
         with pytest.raises(RevisionConflict):
-            await after_removal(
+            await retry_after_removal(
                 client,
                 context,
                 "shop",
@@ -56,4 +56,6 @@ async def test_another_refusal_is_not_waited_for() -> None:
             )
         await client.remove_project("shop")
         with pytest.raises(FailedPrecondition, match="is being removed"):
-            await after_removal(client, context, "shop", 0.05, lambda: client.apply_project(spec))
+            await retry_after_removal(
+                client, context, "shop", 0.05, lambda: client.apply_project(spec)
+            )

@@ -21,7 +21,7 @@ from dray.model import (
     ServiceRevision,
     VolumeLoss,
 )
-from dray.scheduler.planning.reconcile.rollback_target import with_served_origin
+from dray.scheduler.planning.reconcile.rollback_target import with_safe_rollback_target
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import rollout_key
 from dray.scheduler.store.core.records import RolloutVerdict
@@ -81,7 +81,7 @@ async def test_a_revert_skips_a_failed_release_which_history_marks() -> None:
         assert [record.outcome for record in kept] == [SERVED, FAILED, SERVED]
         two, three = ServiceRevision(2), ServiceRevision(3)
         rollout = RolloutVerdict(a_key("web"), RolloutState.RUNNING, two, three)
-        assert with_served_origin(made.first.mirror.snapshot, rollout).from_revision == 1
+        assert with_safe_rollback_target(made.first.mirror.snapshot, rollout).from_revision == 1
         await client.revert_service("shop", "web")
         assert images(made) == {"web:1"}
 

@@ -9,7 +9,7 @@ import pytest
 
 from dray.access.authority import Authority
 from dray.cli.storage.core import PlacedVolume
-from dray.cli.ui.changing import planned
+from dray.cli.ui.apply_changes import preview_change
 from dray.cli.ui.core.changes import (
     Remove,
     RemoveImages,
@@ -41,7 +41,7 @@ async def test_without_a_leader_the_last_states_stay_on_the_screen() -> None:
                 await asyncio.sleep(0.01)
 
     def trouble() -> str:
-        return session.cluster.trouble(SystemClock().unix_s())
+        return session.cluster.staleness_warning(SystemClock().unix_s())
 
     def conditions() -> list[NodeCondition]:
         return [node.condition for node in session.cluster.shown.nodes.values()]
@@ -88,4 +88,4 @@ async def test_who_may_only_look_is_told_so_instead_of_asked() -> None:
         async with made.client(tls=user(authority, "eve")) as eve:
             for change in changes:
                 with pytest.raises(PermissionDenied):
-                    await planned(change, eve, {})
+                    await preview_change(change, eve, {})

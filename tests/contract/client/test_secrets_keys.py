@@ -14,10 +14,10 @@ from dray.errors import FailedPrecondition
 from dray.log import get_logger
 from dray.model import ProjectSpec, SecretSpec, StoreRevision
 from dray.names import SchedulerId
-from dray.scheduler.access.certificates import opened
+from dray.scheduler.access.certificates import decrypt_ca
 from dray.scheduler.access.secrets_keys import SecretsKeys
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
-from dray.scheduler.leader.resealing import reseal
+from dray.scheduler.leader.reencryption import reencrypt_secrets
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.records import ContentRecord, SchedulerRecord
@@ -50,7 +50,9 @@ async def following(made, folder):
     first = made.first
     fence = Compare(keys.LEADER, CompareField.MOD_REVISION, StoreRevision(0))
     loops.append(
-        reseal(first.store, first.mirror, first.sealer, fence, SystemClock(), get_logger("keys"))
+        reencrypt_secrets(
+            first.store, first.mirror, first.sealer, fence, SystemClock(), get_logger("keys")
+        )
     )
     tasks = [asyncio.create_task(each) for each in loops]
     try:
@@ -118,9 +120,9 @@ async def test_everything_is_sealed_anew(authority, tmp_path):
         assert await secrets_of(made, made.first.sealer) == wanted
         record = made.first.mirror.snapshot.authority
         assert record is not None
-        assert opened(record.cluster[0], made.first.sealer).pem == authority.pem
+        assert decrypt_ca(record.cluster[0], made.first.sealer).pem == authority.pem
         old = Sealer(FIRST)
         with pytest.raises(FailedPrecondition):
             await secrets_of(made, old)
         with pytest.raises(FailedPrecondition):
-            opened(record.store[0], old)
+            decrypt_ca(record.store[0], old)

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.docker_api.listening import listening
+from dray.cli.docker_api.listening import listen_on_unix_socket
 from tests.engine_double import EngineDouble
 
 
 @pytest.fixture
 def listener(tmp_path: Path) -> Iterator[socket.socket]:
     """Listen in a folder of the test."""
-    with listening(tmp_path / "run/docker.sock") as found:
+    with listen_on_unix_socket(tmp_path / "run/docker.sock") as found:
         yield found
 
 

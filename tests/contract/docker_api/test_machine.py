@@ -15,7 +15,7 @@ import pytest
 from dray.access.authority import Authority, key_pem, new_key
 from dray.access.files import write_certificate
 from dray.access.identity import SERVER_NAME, Identity, IdentityKind
-from dray.cli.docker_api.listening import listening
+from dray.cli.docker_api.listening import listen_on_unix_socket
 from dray.clock import SystemClock
 from dray.tls import Tls, TlsFiles
 from dray.views import Role, User
@@ -73,7 +73,9 @@ async def served(
 def listeners(tmp_path: Path) -> Iterator[list[socket.socket]]:
     """Listen on both sockets of a machine."""
     with ExitStack() as held:
-        yield [held.enter_context(listening(tmp_path / name)) for name in ("all", "ask")]
+        yield [
+            held.enter_context(listen_on_unix_socket(tmp_path / name)) for name in ("all", "ask")
+        ]
 
 
 async def test_root_is_who_root_has_logged_in_as(

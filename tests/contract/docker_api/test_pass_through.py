@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from dray.addresses import HostPort
-from dray.cli.docker_api.listening import listening
+from dray.cli.docker_api.listening import listen_on_unix_socket
 from dray.errors import FailedPrecondition
 from tests.contract.docker_api.rig import serving
 from tests.engine_double import EngineDouble
@@ -220,15 +220,15 @@ def test_the_socket_is_its_owners_alone(tmp_path: Path) -> None:
     path = tmp_path / "docker.sock"
     with socket.socket(socket.AF_UNIX) as killed:
         killed.bind(str(path))
-    with listening(path) as listener:
+    with listen_on_unix_socket(path) as listener:
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
         assert listener.getsockname() == str(path)
-        with pytest.raises(FailedPrecondition), listening(path):
+        with pytest.raises(FailedPrecondition), listen_on_unix_socket(path):
             pass
         assert path.exists()
     assert not path.exists()
     path.write_text("mine")
-    with pytest.raises(FailedPrecondition), listening(path):
+    with pytest.raises(FailedPrecondition), listen_on_unix_socket(path):
         pass
     assert path.read_text() == "mine"
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from dray.cli.docker_api.core.names import service_id
-from dray.cli.docker_api.reads import Reads
+from dray.cli.docker_api.reads import ReadHandlers
 from dray.client import Client
 from dray.model import (
     Event,
@@ -118,9 +118,9 @@ async def test_a_change_that_comes_first_is_not_undone(
 ) -> None:
     """Somebody else scales the service after an update has read it."""
     async with cluster() as made, serving(listener, engine, [made.first.address]) as path:
-        find = Reads.find_service
+        find = ReadHandlers.find_service
 
-        async def found(reads: Reads, client: Client, term: str) -> Service:
+        async def found(reads: ReadHandlers, client: Client, term: str) -> Service:
             service = await find(reads, client, term)
             monkeypatch.undo()
             await client.scale_services("shop", {"web": 3})
@@ -135,7 +135,7 @@ async def test_a_change_that_comes_first_is_not_undone(
             service["Spec"]["TaskTemplate"]["ContainerSpec"]["Env"] = ["A=1"]
             asked = json.dumps(service["Spec"]).encode()
             uri = f"/services/shop_web/update?version={service['Version']['Index']}"
-            monkeypatch.setattr(Reads, "find_service", found)
+            monkeypatch.setattr(ReadHandlers, "find_service", found)
             head = f"POST {uri} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(asked)}\r\n\r\n"
             writer.write(head.encode() + asked)
             status, body = await reply(reader)

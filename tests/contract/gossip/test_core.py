@@ -24,9 +24,9 @@ from dray.node.gossip.core.interface import (
     Leave,
     MemberChanged,
     PublishFact,
-    ReachProbed,
     SendDatagram,
     StreamReceived,
+    TcpProbeFinished,
     TimerFired,
     TimerKey,
     ViewChanged,
@@ -234,7 +234,7 @@ def test_what_it_did_not_ask_for_is_ignored() -> None:
     core = new_core()
     core.start(0.0)
     assert core.handle(StreamReceived(SOURCE, 9, b"junk"), 0.1) == []
-    assert core.handle(ReachProbed(node_id_of("nobody"), ReachKind.REFUSED), 0.1) == []
+    assert core.handle(TcpProbeFinished(node_id_of("nobody"), ReachKind.REFUSED), 0.1) == []
 
 
 def test_join_is_repeated_until_answered() -> None:

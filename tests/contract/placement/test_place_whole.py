@@ -30,7 +30,7 @@ from dray.scheduler.planning.placement import (
     PlacementNode,
     PlacementRules,
     RefusalReason,
-    RunningShare,
+    RunningTasks,
     TaskGroup,
     cluster_view,
     place,
@@ -69,7 +69,7 @@ def refusals(nodes: list[PlacementNode], group: TaskGroup) -> dict[RefusalReason
     return {count.reason: count.nodes for count in result.unplaced[0].refusals}
 
 
-def gpu_node(number: int, *models: str, running: tuple[RunningShare, ...] = ()) -> PlacementNode:
+def gpu_node(number: int, *models: str, running: tuple[RunningTasks, ...] = ()) -> PlacementNode:
     """Return a node with these GPUs, g0, g1 …."""
     gpus = tuple(Gpu(f"g{index}", model) for index, model in enumerate(models))
     return a_placement_node(
@@ -124,7 +124,7 @@ def test_a_model_that_is_asked_for_is_given() -> None:
 def test_devices_that_run_tasks_are_taken() -> None:
     """What is said of running tasks' devices counts; what is not said is packed tightly."""
     half = ResourceReservations(gpu=GpuRequest(1, 500))
-    told = RunningShare(a_key("db"), 2, half, gpu_ids=(("g0",), ("g1",)))
+    told = RunningTasks(a_key("db"), 2, half, gpu_ids=(("g0",), ("g1",)))
     group = a_group(with_gpu("web", GpuRequest()))
     assert refusals([gpu_node(1, "T4", "T4", running=(told,))], group) == {RefusalReason.GPU: 1}
     untold = replace(told, gpu_ids=())
@@ -227,7 +227,7 @@ def test_a_borrowed_namespace_is_on_the_lenders_node(borrowed: dict[str, Any]) -
 def test_required_anti_affinity_works_both_ways() -> None:
     """Neither the one that states it nor the other one comes near; another project's name works."""
     spec = ruled("quiet", near("shop/noisy", anti=True, required=True)).spec
-    running = RunningShare(a_key("quiet"), 1, spec.task.reservations, spec)
+    running = RunningTasks(a_key("quiet"), 1, spec.task.reservations, spec)
     nodes = [a_placement_node(1, running=(running,)), a_placement_node(2)]
     assert placed(nodes, a_group(a_service("noisy"), 2)) == {"noisy": ["n2", "n2"]}
     noisy = [a_placement_node(1, running=(a_share("noisy"),)), a_placement_node(2)]
@@ -277,7 +277,7 @@ def test_preferences_choose_among_nodes_that_will_do(anti: bool) -> None:
 def test_labels_of_services_are_looked_at() -> None:
     """A rule can be about all services with a label."""
     loud = replace(a_service("db"), labels=(("tier", "loud"),))
-    running = RunningShare(a_key("db"), 1, loud.task.reservations, loud)
+    running = RunningTasks(a_key("db"), 1, loud.task.reservations, loud)
     nodes = [a_placement_node(1, running=(running,)), a_placement_node(2)]
     rule = Affinity(AffinityTarget.SERVICE_LABEL, "tier", "loud", anti=True, required=True)
     assert placed(nodes, ruled("web", rule)) == {"web": ["n2"]}

@@ -21,8 +21,8 @@ from dray.model import (
     UpdatePolicy,
 )
 from dray.scheduler.planning.reconcile import ActionReason, MoveTask, StopTask, reconcile
-from dray.scheduler.planning.reconcile.global_slots import NODE_AWAITED_S
-from dray.scheduler.planning.reconcile.inputs.situation import ENGINE_GRACE_S
+from dray.scheduler.planning.reconcile.global_slots import NODE_RETURN_TIMEOUT_S
+from dray.scheduler.planning.reconcile.inputs.planning_context import ENGINE_GRACE_S
 from tests.builders import a_container, a_key, a_record, a_service, node_id
 from tests.contract.reconcile.world import World
 
@@ -107,8 +107,8 @@ def test_a_global_task_waits_for_its_node_for_a_while():
     world.conditions[number] = NodeCondition.DOWN
     since_unix_s = world.now_unix_s
     plan = plan_with(world, number, since_unix_s=since_unix_s)
-    assert (plan.actions, plan.wake_at_unix_s) == ((), since_unix_s + NODE_AWAITED_S)
-    world.now_unix_s += NODE_AWAITED_S
+    assert (plan.actions, plan.wake_at_unix_s) == ((), since_unix_s + NODE_RETURN_TIMEOUT_S)
+    world.now_unix_s += NODE_RETURN_TIMEOUT_S
     plan = plan_with(world, number, since_unix_s=since_unix_s)
     assert [action.task_id for action in plan.actions] == [task.task_id]
 

@@ -19,7 +19,7 @@ from dray.model import (
     StoreRevision,
 )
 from dray.names import SchedulerId
-from dray.scheduler.planning.jobs.runs import asked_of, run_of
+from dray.scheduler.planning.jobs.runs import apply_run_options, build_run_service
 from dray.scheduler.planning.reconcile.jobs import RUNS_KEPT
 from dray.scheduler.store.core.keys import cron_key
 from dray.scheduler.store.core.records import CronVerdict, LeaderRecord, RunVerdict
@@ -107,8 +107,8 @@ def test_a_tick_is_one_run_and_nothing_else_is() -> None:
 def test_a_run_of_a_singleton_is_one() -> None:
     """It never runs on both sides of a broken network; another command beside it is no copy."""
     record = a_job(singleton=True)
-    assert run_of(record, JobRun("dump", 1), 0.0).spec.dray.singleton
-    assert not asked_of(record.spec, RunOptions(("id",))).dray.singleton
+    assert build_run_service(record, JobRun("dump", 1), 0.0).spec.dray.singleton
+    assert not apply_run_options(record.spec, RunOptions(("id",))).dray.singleton
 
 
 def test_a_tick_counts_from_when_its_job_was_applied() -> None:
@@ -125,8 +125,8 @@ def test_a_container_knows_its_tick() -> None:
     record = a_job()
 
     def ticks(due_unix_s: float, *told: str) -> list[str | None]:
-        asked = replace(record, spec=asked_of(record.spec, RunOptions(environment=told)))
-        container = run_of(asked, JobRun("dump", 1, due_unix_s), 0.0).spec.task.container
+        asked = replace(record, spec=apply_run_options(record.spec, RunOptions(environment=told)))
+        container = build_run_service(asked, JobRun("dump", 1, due_unix_s), 0.0).spec.task.container
         return [each.value for each in container.environment if each.name == "DRAY_TICK"]
 
     assert ticks(1_020.0) == ["1970-01-01T00:17:00Z"]
@@ -195,7 +195,7 @@ def test_a_tick_while_the_run_before_it_is_under_way(
 def test_a_run_that_somebody_asked_for_is_not_replaced() -> None:
     """A tick waits for it, whatever the job says."""
     world = world_of(a_job(Overlap.REPLACE))
-    asked = run_of(world.services[a_key("dump")], JobRun("dump", 7), world.now_unix_s)
+    asked = build_run_service(world.services[a_key("dump")], JobRun("dump", 7), world.now_unix_s)
     world.services[a_key("dump-run-7")] = asked
     go_on(world)
     world.now_unix_s += MINUTE_S

@@ -19,7 +19,7 @@ from dray.model import (
     VolumeLoss,
 )
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.api.writes.core.volume_recovery import recover_volume
 from dray.scheduler.planning.reconcile import StopTask, reconcile
 from dray.scheduler.planning.reconcile.data.copies import with_generation, without_copy
@@ -96,7 +96,7 @@ def failed_over(spec: ServiceSpec, nodes: int = 2) -> tuple[World, int]:
 
 def recover(world: World, volume: str = "data", node: str = "") -> None:
     """Do what `dray volume recover` does."""
-    call = Call(RequestId("a" * 26), world.now_unix_s)
+    call = WriteContext(RequestId("a" * 26), world.now_unix_s)
     draft = recover_volume(world.snapshot(), world.observed().nodes, "shop", volume, node, call)
     for key, pin in draft.after.volume_pins.items():
         world.stored[volume_key(key.project, key.volume)] = pin

@@ -33,7 +33,7 @@ from dray.model import (
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.placement import (
     PlacementNode,
-    RunningShare,
+    RunningTasks,
     TaskGroup,
     cluster_view,
     place,
@@ -372,7 +372,7 @@ class World:
     def _placement_node(self, number: int) -> PlacementNode:
         counts = Counter(task.slot.service_key for task in self.tasks.get(number, []))
         shares = tuple(
-            RunningShare(key, count, self._reservations(key)) for key, count in counts.items()
+            RunningTasks(key, count, self._reservations(key)) for key, count in counts.items()
         )
         is_ready = (
             self.conditions.get(number) is NodeCondition.READY

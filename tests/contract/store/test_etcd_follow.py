@@ -7,7 +7,7 @@ import threading
 
 from dray.addresses import HostPort, parse_host_port
 from dray.scheduler.store.etcd import EtcdStore
-from dray.scheduler.store.etcd.follow import addresses_of
+from dray.scheduler.store.etcd.member_sync import addresses_of
 from dray.scheduler.store.etcd.members import EtcdMember
 from dray.scheduler.store.interface import Put, Txn
 from tests.lab.etcd import EtcdCluster

@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from dray.scheduler.backups.daily import Plan, command
+from dray.scheduler.backups.daily import BackupConfig, backup_command
 from tests.e2e.cluster import Failed
 from tests.e2e.machines import Machines, machines
 from tests.lab import Host, Lab
@@ -111,9 +111,9 @@ def test_a_manager_that_is_lost_is_replaced(lab_factory: LabFactory) -> None:
 def _comes_back_from_its_own_backup(made: Machines, manager: Host) -> None:
     """Save the cluster as a scheduler does every day, lose a project, and restore it."""
     data = "/var/lib/dray/manager"
-    plan = Plan(Path(data, "backups"), hour=2, keep=7, key=Path(data, "secrets.key"))
+    plan = BackupConfig(Path(data, "backups"), hour=2, keep=7, key=Path(data, "secrets.key"))
     manager.exec(["mkdir", str(plan.folder)])
-    manager.exec(command(plan), environment={"HOME": "/run"})
+    manager.exec(backup_command(plan), environment={"HOME": "/run"})
     [backup] = manager.outside_path(plan.folder).iterdir()
     assert SECRET.encode() not in backup.read_bytes()
     made.dray(manager, "down", "-p", "shop")

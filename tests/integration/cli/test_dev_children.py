@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.dev.children import Child, Children
+from dray.cli.dev.children import Child, ChildSupervisor
 from dray.errors import FailedPrecondition
 from dray.retry import Backoff
 
@@ -51,13 +51,13 @@ def _after(path: Path, count: int) -> Callable[[], Awaitable[bool]]:
 
 def _waiting(path: Path, name: str, ready_after: int) -> Child:
     command = (sys.executable, "-c", WAITS, str(path), name)
-    return Child(name, command, _after(path, ready_after), ready_limit_s=LIMIT_S)
+    return Child(name, command, _after(path, ready_after), ready_timeout_s=LIMIT_S)
 
 
 async def test_a_child_that_ends_is_started_again(tmp_path: Path) -> None:
     """A killed process has a successor, and the person is told."""
     told: list[str] = []
-    children = Children(tmp_path, told.append, random.Random(1), QUICK)
+    children = ChildSupervisor(tmp_path, told.append, random.Random(1), QUICK)
     path = tmp_path / "told"
     await children.start(_waiting(path, "a", 1))
     keeping = asyncio.create_task(children.keep_running())
@@ -74,7 +74,7 @@ async def test_a_child_that_ends_is_started_again(tmp_path: Path) -> None:
 
 async def test_children_end_in_reverse(tmp_path: Path) -> None:
     """What was started last ends first."""
-    children = Children(tmp_path, print, random.Random(1), QUICK)
+    children = ChildSupervisor(tmp_path, print, random.Random(1), QUICK)
     path = tmp_path / "told"
     await children.start(_waiting(path, "a", 1))
     await children.start(_waiting(path, "b", 2))
@@ -84,9 +84,9 @@ async def test_children_end_in_reverse(tmp_path: Path) -> None:
 
 async def test_a_child_that_never_gets_ready_says_why(tmp_path: Path) -> None:
     """The end of its log is in the message."""
-    children = Children(tmp_path, print, random.Random(1), QUICK)
+    children = ChildSupervisor(tmp_path, print, random.Random(1), QUICK)
     command = (sys.executable, "-c", "import sys; sys.exit('no such port')")
-    child = Child("a", command, _after(tmp_path / "nothing", 1), ready_limit_s=LIMIT_S)
+    child = Child("a", command, _after(tmp_path / "nothing", 1), ready_timeout_s=LIMIT_S)
     with pytest.raises(FailedPrecondition, match=r"(?s)a ended with status 1; .*no such port"):
         await children.start(child)
     await children.stop()
@@ -94,7 +94,7 @@ async def test_a_child_that_never_gets_ready_says_why(tmp_path: Path) -> None:
 
 async def test_a_child_that_keeps_ending_is_given_up(tmp_path: Path) -> None:
     """Five ends in a minute are enough."""
-    children = Children(tmp_path, print, random.Random(1), QUICK)
+    children = ChildSupervisor(tmp_path, print, random.Random(1), QUICK)
 
     async def at_once() -> bool:
         return True
@@ -117,19 +117,19 @@ time.sleep(60)
 
 async def test_a_slow_start_is_waited_for(tmp_path: Path) -> None:
     """What works, or would if it had a processor, may take longer than its limit."""
-    children = Children(tmp_path, print, random.Random(1), QUICK)
+    children = ChildSupervisor(tmp_path, print, random.Random(1), QUICK)
     path = tmp_path / "told"
     command = (sys.executable, "-c", WORKS, str(path))
-    took_s = await children.start(Child("a", command, _after(path, 1), ready_limit_s=0.5))
+    took_s = await children.start(Child("a", command, _after(path, 1), ready_timeout_s=0.5))
     assert took_s > 1.0
     await children.stop()
 
 
 async def test_a_child_that_only_waits_is_given_up(tmp_path: Path) -> None:
     """The message says that it waited, and that it has written nothing."""
-    children = Children(tmp_path, print, random.Random(1), QUICK)
+    children = ChildSupervisor(tmp_path, print, random.Random(1), QUICK)
     command = (sys.executable, "-c", "import time; time.sleep(60)")
-    child = Child("a", command, _after(tmp_path / "nothing", 1), ready_limit_s=0.5)
+    child = Child("a", command, _after(tmp_path / "nothing", 1), ready_timeout_s=0.5)
     with pytest.raises(FailedPrecondition, match=r"still not ready .* log .*a\.log is empty"):
         await children.start(child)
     await children.stop()

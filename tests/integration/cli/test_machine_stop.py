@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.node.machine_shutdown import MachineStop, asking_for_time, machine_stop
+from dray.node.host_shutdown import HostShutdown, detect_host_shutdown, extend_stop_timeout
 
 
 @pytest.fixture
@@ -25,19 +25,19 @@ def systemctl(
 @pytest.mark.usefixtures("systemctl")
 @pytest.mark.parametrize(
     ("systemctl", "stop"),
-    [("echo 12 reboot.target start waiting", MachineStop.RESTART), ("exit 1", None)],
+    [("echo 12 reboot.target start waiting", HostShutdown.RESTART), ("exit 1", None)],
     ids=["reboot", "no systemd runs"],
     indirect=["systemctl"],
 )
-async def test_systemctl_tells(stop: MachineStop | None) -> None:
+async def test_systemctl_tells(stop: HostShutdown | None) -> None:
     """What `systemctl` prints counts; one that fails means that nothing is known."""
-    assert await machine_stop() is stop
+    assert await detect_host_shutdown() is stop
 
 
 async def test_a_machine_without_systemd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing is known, and nothing fails."""
     monkeypatch.setenv("PATH", str(tmp_path))
-    assert await machine_stop() is None
+    assert await detect_host_shutdown() is None
 
 
 async def test_time_is_asked_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -47,6 +47,6 @@ async def test_time_is_asked_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         systemd.bind(str(path))
         systemd.setblocking(False)
         monkeypatch.setenv("NOTIFY_SOCKET", str(path))
-        async with asking_for_time(), asyncio.timeout(5.0):
+        async with extend_stop_timeout(), asyncio.timeout(5.0):
             said = await asyncio.get_running_loop().sock_recv(systemd, 100)
     assert said == b"EXTEND_TIMEOUT_USEC=60000000"

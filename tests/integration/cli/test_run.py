@@ -17,8 +17,8 @@ import pytest
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.supervision.control import ask, listening, serve
 from dray.cli.machine.supervision.daemons import Daemon
-from dray.cli.machine.supervision.services import Unattended, control_socket
-from dray.cli.machine.supervision.supervisor import END_ORDER, Supervisor
+from dray.cli.machine.supervision.services import ForegroundServices, control_socket
+from dray.cli.machine.supervision.supervisor import STOP_ORDER, Supervisor
 from dray.cli.processes import DRAY
 from dray.retry import Backoff
 
@@ -45,7 +45,7 @@ class Machine:
 
     def __init__(self, root: Path) -> None:
         self.layout = Layout(root)
-        self.services = Unattended(self.layout)
+        self.services = ForegroundServices(self.layout)
         self.told = root / "told"
         self.said = root / "said"
         (root / "run").mkdir()
@@ -135,7 +135,7 @@ async def test_other_commands_start_and_stop_daemons(machine: Machine) -> None:
     await machine.get_etcd()
     async with machine.run():
         assert await machine.events(1) == ["start"]
-        assert await machine.services.is_attended()
+        assert await machine.services.is_supervisor_running()
         assert await machine.services.failure("etcd") == ""
         await machine.services.restart("etcd")
         assert await machine.events(3) == ["start", "end", "start"]
@@ -178,7 +178,7 @@ async def test_a_daemon_of_another_release_ends_nothing(machine: Machine) -> Non
 async def test_without_it_nothing_runs(machine: Machine) -> None:
     """A machine can be set up before somebody starts `dray run`; an error then names it."""
     services = machine.services
-    assert not await services.is_attended()
+    assert not await services.is_supervisor_running()
     for act in (services.start, services.restart, services.stop):
         await act("node")
     assert "run `dray run`" in await services.failure("node")
@@ -216,7 +216,7 @@ async def test_daemons_end_in_order(machine: Machine) -> None:
     following.cancel()
     await asyncio.wait({following})
     await supervisor.end()
-    ends = [name for name in END_ORDER if name != "docker-api"]
+    ends = [name for name in STOP_ORDER if name != "docker-api"]
     assert [line.split()[0] for line in said] == ["etcd", "scheduler", "node", *ends]
 
 

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 import pytest
 
 from dray.addresses import HostPort
-from dray.node.dns.batch import DATAGRAMS_MAX, QUERY_BYTES_MAX, Batch
-from dray.node.dns.core.cache import Ready
+from dray.node.dns.batch import DATAGRAMS_MAX, QUERY_BYTES_MAX, DatagramBatch
+from dray.node.dns.core.cache import ResponseTable
 from dray.node.dns.core.config import ServerCounts
 from dray.node.dns.sockets import udp_sockets
 
@@ -25,12 +25,14 @@ LIMIT_S = 10.0
 class Rig:
     """A socket that is drained, what is ready for whom, and what was missed."""
 
-    def __init__(self, batch: Batch, bound: socket.socket) -> None:
+    def __init__(self, batch: DatagramBatch, bound: socket.socket) -> None:
         self.batch = batch
         self.bound = bound
         self.counts = ServerCounts()
         self.missed: list[tuple[bytes, tuple[str, int]]] = []
-        self.tables: dict[bytes, Ready] = {socket.inet_aton(each): {} for each in (KNOWN, OTHER)}
+        self.tables: dict[bytes, ResponseTable] = {
+            socket.inet_aton(each): {} for each in (KNOWN, OTHER)
+        }
 
     def ready(self, client: str, query: bytes, *answers: bytes) -> None:
         """Have an answer ready, both less their ids."""
@@ -58,7 +60,7 @@ class Rig:
 @pytest.fixture
 def rig() -> Iterator[Rig]:
     """Give a rig with a socket of its own."""
-    batch = Batch.make()
+    batch = DatagramBatch.make()
     assert batch is not None, "libc of the machines that tests run on has the calls"
     (bound,) = udp_sockets(HostPort(HOST, 0), 1)
     with bound:

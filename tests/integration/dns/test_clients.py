@@ -17,7 +17,7 @@ from dray.addresses import HostPort
 from dray.clock import SystemClock
 from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.resolv_conf import container_resolv_conf
-from dray.node.dns.core.zone import Asker, ZoneConfig
+from dray.node.dns.core.zone import DnsClient, ZoneConfig
 from dray.node.dns.nameserver import DnsServer
 from tests.dns_upstream import Upstream, an_upstream
 from tests.dns_world import HOME, RANGES, WEB, World, an_asker, an_endpoint, node_id
@@ -66,7 +66,7 @@ def with_musl(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @contextlib.asynccontextmanager
-async def a_server(asker: Asker = SHOP) -> AsyncIterator[Upstream]:
+async def a_server(asker: DnsClient = SHOP) -> AsyncIterator[Upstream]:
     """Give the server of all other names; those of a cluster are answered at `HOST`."""
     world = World()
     aliases = (("shop_default", "db.test"),)

@@ -200,7 +200,7 @@ async def test_one_that_hangs_is_replaced(folder: Path) -> None:
 
 async def test_waiting_for_the_handover_ends_when_the_new_server_answers(folder, monkeypatch):
     """A client of the old server has exited meanwhile, so the new one waits for it in vain."""
-    monkeypatch.setattr(dns_service, "LEARN_MAX_S", 0.5)
+    monkeypatch.setattr(dns_service, "CATCH_UP_TIMEOUT_S", 0.5)
     monkeypatch.setattr(dns_service, "HANDOVER_TIMEOUT_S", LIMIT_S)
     daemon, first = await a_daemon(folder, 1)
     daemon.kill()

@@ -19,9 +19,9 @@ from dray.addresses import HostPort
 from dray.clock import SystemClock
 from dray.errors import Unavailable
 from dray.model import EndpointPort, ServiceKey
-from dray.node.dns.core.config import DEADLINE_S, ServerConfig
+from dray.node.dns.core.config import UPSTREAM_TIMEOUT_S, ServerConfig
 from dray.node.dns.core.rate_limit import BURST, RATE_PER_S
-from dray.node.dns.core.zone import NODE_ASKER, ZoneConfig
+from dray.node.dns.core.zone import HOST_CLIENT, ZoneConfig
 from dray.node.dns.forward import CLIENT_WAITS_MAX
 from dray.node.dns.nameserver import DnsServer, pause
 from dray.node.dns.sockets import udp_sockets
@@ -88,7 +88,7 @@ class Rig:
 @contextlib.asynccontextmanager
 async def a_server(
     *upstreams: Upstream | HostPort,
-    deadline_s: float = DEADLINE_S,
+    deadline_s: float = UPSTREAM_TIMEOUT_S,
     rates: tuple[float, float] = (RATE_PER_S, BURST),
 ) -> AsyncIterator[Rig]:
     """Give a server with three slots of shop/web, and these upstreams."""
@@ -267,7 +267,7 @@ async def test_clients_change() -> None:
     async with a_server() as rig:
         assert len(await rig.addresses("web")) == 3
         assert await rig.addresses("web.shop.dray.internal", client=BLOG_CLIENT) == []
-        rig.server.set_clients({BLOG_CLIENT: an_asker("shop"), SHOP_CLIENT: NODE_ASKER})
+        rig.server.set_clients({BLOG_CLIENT: an_asker("shop"), SHOP_CLIENT: HOST_CLIENT})
         assert len(await rig.addresses("web", client=BLOG_CLIENT)) == 3
         assert len(await rig.addresses("web.shop.dray.internal")) == 3
 

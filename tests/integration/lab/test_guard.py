@@ -7,8 +7,8 @@ from pathlib import Path
 
 from dray.model import SlotKey
 from dray.names import TaskId
-from dray.node.guard import Guard, Guarded
-from dray.node.guard.process import STOP_S
+from dray.node.guard import Guard, GuardedTask
+from dray.node.guard.process import STOP_GRACE_S
 from tests.lab import BUSYBOX, Host
 from tests.lab.wait import wait_for
 
@@ -25,10 +25,10 @@ def test_a_container_ends_when_its_grant_does(host: Host, tmp_path: Path) -> Non
     guard = Guard(tmp_path / "guard")
     try:
         now_s = time.clock_gettime(time.CLOCK_BOOTTIME)
-        soon_s = now_s + STOP_S + 0.5
+        soon_s = now_s + STOP_GRACE_S + 0.5
         until = zip(containers, (soon_s, soon_s, now_s + 600.0), strict=True)
         told = tuple(
-            Guarded(TaskId(str(each.id)), SlotKey("shop", "web", 1), until_s, str(each.id), 15)
+            GuardedTask(TaskId(str(each.id)), SlotKey("shop", "web", 1), until_s, str(each.id), 15)
             for each, until_s in until
         )
         guard.write(told)

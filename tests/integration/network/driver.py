@@ -1,6 +1,6 @@
 """A machine's network on a host of the lab, driven from outside: `python -m … FOLDER`.
 
-Runs the product's `MachineNetwork` inside the host. Requests come in and answers go out as lines of
+Runs the product's `OverlayNetwork` inside the host. Requests come in and answers go out as lines of
 base 64: pickled values of this repository, between two processes of one test.
 """
 
@@ -33,7 +33,7 @@ from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig
 from dray.node.network.core.ipam import gateway
 from dray.node.network.docker_network import EngineNetworks
-from dray.node.network.network import MachineNetwork
+from dray.node.network.network import OverlayNetwork
 
 HANDOVER_MAX_S = 600.0  # so that it ends when the test says what there is, and never before
 DOCKER_SOCKET = Path("/run/docker.sock")
@@ -102,7 +102,7 @@ class Driver:
     """What a test can ask for, beside every method of the network itself."""
 
     def __init__(self, folder: Path) -> None:
-        self.network = MachineNetwork(
+        self.network = OverlayNetwork(
             folder,
             EngineNetworks(DOCKER_SOCKET),
             clock=SystemClock(),

@@ -60,7 +60,7 @@ print(modes())
 
 # Filters as an earlier daemon attached them, by their priority, each beside one of somebody else's.
 FORMER_BPF = """
-from dray.node.network.linux.former_bpf import detach_former_bpf
+from dray.node.network.linux.legacy_bpf import detach_former_bpf
 
 LET_PASS = "1,6 0 0 4294967295,"
 

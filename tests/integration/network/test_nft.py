@@ -19,11 +19,11 @@ import pytest
 
 from dray.errors import DeadlineExceeded, FailedPrecondition
 from dray.machine.tools import CommandFailed
-from dray.node.network.core.loose_links import LOOSE_S
 from dray.node.network.core.table.state import Entry, TableState
+from dray.node.network.core.unbridged_links import BRIDGE_JOIN_TIMEOUT_S
 from dray.node.network.linux import nft
 from dray.node.network.linux.firewall import Firewall
-from dray.node.network.linux.kernel_events import NetworkChanges
+from dray.node.network.linux.kernel_events import NetworkWatcher
 from dray.node.network.linux.nft import Nft
 from tests.lab.inside import CLONE_NEWNET, unshare
 from tests.lab.wait import wait_for
@@ -88,7 +88,7 @@ def test_a_table_is_written_changed_and_found_whole(inside: ThreadPoolExecutor) 
         tables.put("peers", {Entry("peers", "192.0.2.1"): "", Entry("known", "10.192.4.1"): ""})
         firewall.update(tables)
         assert firewall.is_whole()
-        assert firewall.guarded_peers() == {"192.0.2.1"}
+        assert firewall.list_tunnel_peers() == {"192.0.2.1"}
         Nft().carry_out("flush chain ip dray forward")
         assert not firewall.is_whole()
         firewall.rebuild(tables)
@@ -168,15 +168,15 @@ def test_own_changes_wake_nobody(inside: ThreadPoolExecutor) -> None:
     """What this process does to nftables is nothing to look at; what another one does is."""
 
     async def watch(kernel: Nft) -> None:
-        with NetworkChanges(kernel.is_own) as changes:
+        with NetworkWatcher(kernel.is_own) as changes:
             await asyncio.to_thread(kernel.carry_out, "add element ip mine held { 192.0.2.1 }")
             for _ in range(5):  # what was told is read in the next turn of the loop
                 await asyncio.sleep(0)
-            assert not changes.are_there
+            assert not changes.has_changes
             other = await asyncio.create_subprocess_exec("nft", "flush set ip mine held")
             async with asyncio.timeout(10):
                 assert await other.wait() == 0
-                while not changes.are_there:
+                while not changes.has_changes:
                     await asyncio.sleep(0)
 
     def do() -> None:
@@ -195,7 +195,7 @@ def test_a_container_that_comes_and_goes_wakes_nobody(inside: ThreadPoolExecutor
         await tool.communicate("\n".join(commands).encode())
         assert tool.returncode == 0
 
-    async def is_told(changes: NetworkChanges, within_s: float) -> bool:
+    async def is_told(changes: NetworkWatcher, within_s: float) -> bool:
         loop = asyncio.get_running_loop()
         begin_s = loop.time()
         await changes.wait(within_s)
@@ -207,9 +207,9 @@ def test_a_container_that_comes_and_goes_wakes_nobody(inside: ThreadPoolExecutor
 
     async def watch() -> None:
         await ip("link add bridge1 address 02:00:00:00:00:01 type bridge", *pair("veth0"))
-        with NetworkChanges(lambda port: False) as changes:
+        with NetworkWatcher(lambda port: False) as changes:
             await ip(*pair("veth1"), "link delete veth1")
-            assert not await is_told(changes, 2 * LOOSE_S)
+            assert not await is_told(changes, 2 * BRIDGE_JOIN_TIMEOUT_S)
             await ip("link set veth0 nomaster")
             assert await is_told(changes, 10)
             await ip("link set lo mtu 1400")
@@ -310,7 +310,7 @@ def test_a_table_is_repaired_after_its_process_ended(inside: ThreadPoolExecutor)
     changing = told(inside, lambda: firewall.update(tables), firewall._nft)
     os.kill(pid, signal.SIGKILL)
     changing.result()
-    assert inside.submit(firewall.guarded_peers).result() == {"192.0.2.1"}
+    assert inside.submit(firewall.list_tunnel_peers).result() == {"192.0.2.1"}
     assert inside.submit(firewall.is_whole).result()
     assert tables.change_text() == ""
     firewall.close()

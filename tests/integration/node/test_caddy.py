@@ -22,7 +22,7 @@ from dray.node.ingress.core import caddy
 from dray.node.ingress.core.caddy import caddy_config
 from dray.node.ingress.core.requests import RequestCounter
 from dray.node_messages import IngressCertificate, IngressConfig, IngressTarget
-from dray.scheduler.ingress.pem import signed_pair
+from dray.scheduler.ingress.pem import issue_local_certificate
 from tests.builders import task_id
 from tests.dns_upstream import Manner, an_upstream
 
@@ -74,7 +74,7 @@ async def _proxy(
         told = IngressConfig(
             tuple(IngressTarget(service, "127.0.0.1", route) for route in routes),
             tuple(
-                IngressCertificate(*signed_pair(authority, host, 1_800_000_000.0))
+                IngressCertificate(*issue_local_certificate(authority, host, 1_800_000_000.0))
                 for host in ("a.test", "www.a.test")
             ),
             is_served=True,
@@ -135,7 +135,7 @@ async def test_requests_are_treated_as_the_route_says(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shared_from: int
 ) -> None:
     """Each option does its work, and leaves other routes alone; also where many share a handler."""
-    monkeypatch.setattr(caddy, "SHARED_FROM", shared_from)
+    monkeypatch.setattr(caddy, "SHARED_HANDLER_ROUTES_MIN", shared_from)
     server = await asyncio.start_server(_serve, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
     routes = (

@@ -27,15 +27,15 @@ from dray.log import get_logger
 from dray.model import ClusterRecord, GossipKey, StoreRevision
 from dray.names import NodeId, RandomIds, SchedulerId, id_bytes, id_text
 from dray.node.agent.disk.disk_format import unpack_identity
-from dray.node.certificate.contact import SchedulerContact, try_schedulers
 from dray.node.certificate.doctor import certificate_problems
 from dray.node.certificate.files import Certificate
 from dray.node.certificate.renewal import Renewal
+from dray.node.certificate.scheduler_client import SchedulerCertificateClient, probe_schedulers
 from dray.node.runtime.fake.engine import FakeEngine
 from dray.node_messages import OpenRelay
 from dray.scheduler.access.callers import Callers
-from dray.scheduler.access.certificates import Certificates, sealed
-from dray.scheduler.api.context import Environment
+from dray.scheduler.access.certificates import Certificates, encrypt_ca
+from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.api.service import ClusterService
 from dray.scheduler.store.core import keys
@@ -119,7 +119,7 @@ async def secure() -> AsyncIterator[Secure]:
     """Serve users and nodes with certificates, and lead."""
     cluster, clock = Cluster(), Jumping()
     authority, sealer = Authority.new(clock.unix_s()), Sealer(b"s" * KEY_BYTES, secrets.token_bytes)
-    own = (sealed(authority, sealer, clock.unix_s()),)
+    own = (encrypt_ca(authority, sealer, clock.unix_s()),)
     record = AuthorityRecord(own, own)
     values = {
         keys.CLUSTER: encode(ClusterRecord(CLUSTER_ID)),
@@ -131,7 +131,7 @@ async def secure() -> AsyncIterator[Secure]:
     scheduler_id = SchedulerId(an_id(8))
     certificates = Certificates(scheduler_id, sealer, clock.unix_s, record, HOUR_S)
     callers = Callers(lambda: cluster.mirror.snapshot, has_authority=True)
-    environment = Environment(
+    environment = ApiEnvironment(
         scheduler_id,
         "0.1.0",
         cluster.store,
@@ -188,7 +188,7 @@ def renewal_of(node: Daemon, certificate: Certificate, made: Secure) -> Renewal:
     """Return what looks after a node's certificate."""
     return Renewal(
         certificate,
-        SchedulerContact(certificate.files, node.session.addresses, random.Random(1)),
+        SchedulerCertificateClient(certificate.files, node.session.addresses, random.Random(1)),
         is_connected=lambda: node.session.connection is not None,
         authorities=lambda: node.session.authorities,
         reconnect=node.session.reconnect,
@@ -233,7 +233,7 @@ async def test_a_node_follows_another_authority(
     tmp_path: Path, files: TlsFiles, engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By itself, and the leader sees that on a new stream: then the old one can go."""
-    monkeypatch.setattr("dray.scheduler.access.core.authorities.SIGNS_AFTER_S", 0.0)
+    monkeypatch.setattr("dray.scheduler.access.core.ca_rotation.SIGNS_AFTER_S", 0.0)
     async with secure() as made:
         certificate = await held(files, await made.join(THIS_NODE, "n1"))
         async with daemon(tmp_path / "n", engine, (made.address,), certificate=certificate) as node:
@@ -283,7 +283,7 @@ async def test_a_node_speaks_for_itself_alone() -> None:
 
 async def test_a_removed_node_is_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its stream ends, it cannot return as a new one, and the others gossip with another key."""
-    monkeypatch.setattr("dray.scheduler.nodes.old_keys.HELD_S", 0.0)
+    monkeypatch.setattr("dray.scheduler.nodes.gossip_key_retirement.HELD_S", 0.0)
     async with secure() as made:
         first, second = await made.join(node_id(1), "n1"), await made.join(node_id(2), "n2")
         async with made.node(first, 1) as stays, made.node(second, 2) as goes:
@@ -346,7 +346,7 @@ async def test_a_node_finds_out_why_tls_refuses_it(files: TlsFiles) -> None:
 
         good = made.shown_by(IdentityKind.NODE, node_id(1))
         assert await problems(good) == ""
-        shown = await asyncio.to_thread(try_schedulers, schedulers, files)
+        shown = await asyncio.to_thread(probe_schedulers, schedulers, files)
         assert shown is not None
         assert shown.is_accepted
         ended = await problems(made.shown_by(IdentityKind.NODE, node_id(1), age_s=2 * HOUR_S))

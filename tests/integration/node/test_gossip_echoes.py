@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from dray.node.gossip.io.echoes import Echoes
+from dray.node.gossip.io.echoes import EchoSocket
 from tests.lab.wait import wait_for
 
 
@@ -16,8 +16,8 @@ from tests.lab.wait import wait_for
 def test_a_reply_counts_once_and_for_who_asked() -> None:
     """Every raw socket gets a copy of every reply."""
     with (
-        contextlib.closing(Echoes("127.0.0.1")) as one,
-        contextlib.closing(Echoes("127.0.0.1")) as other,
+        contextlib.closing(EchoSocket("127.0.0.1")) as one,
+        contextlib.closing(EchoSocket("127.0.0.1")) as other,
     ):
         for host in ("127.0.0.2", "127.0.0.3"):
             one.ask(host)
@@ -29,6 +29,6 @@ def test_a_reply_counts_once_and_for_who_asked() -> None:
 @pytest.mark.parametrize(("own", "other"), [("::1", "::1"), ("127.0.0.1", "::1")])
 def test_nobody_answers_by_ipv6(own: str, other: str) -> None:
     """Probes alone find the dead there."""
-    with contextlib.closing(Echoes(own)) as echoes:
+    with contextlib.closing(EchoSocket(own)) as echoes:
         echoes.ask(other)
         assert not echoes.has_answered(other)

@@ -16,12 +16,12 @@ from dray.errors import InvalidRequest, Unavailable
 from dray.model import FactKey, FactView, GossipKey, MemberState, ReachKind
 from dray.node.gossip.core.config import Identity, Parameters
 from dray.node.gossip.core.interface import Address, Effect, Join, Leave, MemberChanged, PublishFact
-from dray.node.gossip.core.members.pulse import STEADY_BEATS
+from dray.node.gossip.core.members.echo_monitor import STEADY_ECHOES
 from dray.node.gossip.core.swim import SwimCore
 from dray.node.gossip.core.wire.sealing import Sealer
 from dray.node.gossip.io import sockets
 from dray.node.gossip.io.driver import Driver
-from dray.node.gossip.io.echoes import Echoes
+from dray.node.gossip.io.echoes import EchoSocket
 from tests.lab.ports import free_port
 from tests.lab.wait import until
 from tests.simulation.gossip.cluster import CLUSTER_ID, node_id_of
@@ -225,11 +225,11 @@ async def test_the_driver_probes_a_neighbour_whose_kernel_falls_silent(
     """No loopback address can lose power, so the replies are played; it answers, and stays."""
     replies: Counter[int] = Counter()
 
-    def has_answered(echoes: Echoes, _: str) -> bool:
+    def has_answered(echoes: EchoSocket, _: str) -> bool:
         replies[id(echoes)] += 1
-        return replies[id(echoes)] % (2 * STEADY_BEATS) <= STEADY_BEATS
+        return replies[id(echoes)] % (2 * STEADY_ECHOES) <= STEADY_ECHOES
 
-    monkeypatch.setattr(Echoes, "has_answered", has_answered)
+    monkeypatch.setattr(EchoSocket, "has_answered", has_answered)
     async with three_nodes(KEY) as nodes:
         await until(lambda: all(node.core.counted()["hastened"] for node in nodes))
         await until(

@@ -12,7 +12,7 @@ from dray.convert import to_proto
 from dray.model import ClusterRecord, NodeCondition
 from dray.node.agent.session.identity_check import ask_for_original
 from dray.scheduler.api.writes.core.cluster.nodes import remove_node
-from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Put
@@ -60,7 +60,7 @@ async def test_a_node_that_was_removed_after_a_recovery_is_told_so() -> None:
     async with leading() as (cluster, stub):
         await Node(stub, 1).hello()
         await cluster.write(Put(keys.CLUSTER, encode(ClusterRecord(CLUSTER_ID, generation=2))))
-        call = Call(request_id=an_id(1), now_unix_s=1.0)
+        call = WriteContext(request_id=an_id(1), now_unix_s=1.0)
         draft = remove_node(cluster.mirror.snapshot, "n1", NodeCondition.DOWN, call, force=True)
         await cluster.write(*draft.operations)
         expected = {1: node_pb2.REFUSED_REASON_REMOVED, 2: node_pb2.REFUSED_REASON_NOT_REGISTERED}

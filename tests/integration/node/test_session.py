@@ -36,7 +36,7 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId, id_text
 from dray.node.agent.agent import Agent, AgentParts, AgentSettings
-from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.data_directory import Disk
 from dray.node.agent.faults import Faults
 from dray.node.agent.session import relays as relay_module
 from dray.node.agent.session.relays import RelayParts, Relays
@@ -52,7 +52,7 @@ from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import PullProgress as Progress
 from dray.node_messages import OpenRelay, PullProgress
 from dray.scheduler.leader.leadership import SchedulerLeadership
-from dray.scheduler.nodes.core.assignment_push import assignment_push
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Delete, Put
@@ -193,7 +193,7 @@ async def assign(cluster: Cluster, daemon: Daemon, *numbers: int) -> None:
     tasks = tuple(a_task(number, a_slot(number), epoch=EPOCH) for number in numbers)
     stored = Assignment(CLUSTER_ID, node_id, EPOCH, StoreRevision(0), tasks)
     await cluster.write(Put(keys.assignment_key(node_id), encode(stored)))
-    newest = assignment_push(cluster.mirror.snapshot, node_id)
+    newest = build_assignment_push(cluster.mirror.snapshot, node_id)
     assert newest is not None
     cluster.streams.push(newest)
 

@@ -36,8 +36,8 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId, id_bytes
 from dray.node_messages import OpenRelay
-from dray.scheduler.api.core.interfaces import LeaderInfo, LeaderMemory
-from dray.scheduler.nodes.core.assignment_push import assignment_push
+from dray.scheduler.api.core.interfaces import LeaderInfo, LeaderState
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.store.core import keys
@@ -93,11 +93,11 @@ class Cluster:
         """Return another scheduler while this one does not lead."""
         return None if self.service.streams else OTHER_LEADER
 
-    def memory(self) -> LeaderMemory | None:
+    def memory(self) -> LeaderState | None:
         """Return nothing: nobody asks here."""
         return None
 
-    async def wait_memory(self, after: LeaderMemory | None) -> LeaderMemory | None:
+    async def wait_memory(self, after: LeaderState | None) -> LeaderState | None:
         """Return nothing: nobody asks here."""
         return after
 
@@ -238,7 +238,7 @@ async def test_an_assignment_is_pushed_with_what_it_runs() -> None:
             tasks = (a_task(number, a_slot(number)),)
             stored = Assignment(CLUSTER_ID, node_id(1), EPOCH, StoreRevision(0), tasks)
             revision = await cluster.write(Put(keys.assignment_key(node_id(1)), encode(stored)))
-            newest = assignment_push(cluster.mirror.snapshot, node_id(1))
+            newest = build_assignment_push(cluster.mirror.snapshot, node_id(1))
             assert newest is not None
             cluster.streams.push(newest)
             push = await node.read_kind("assignment")
@@ -411,7 +411,7 @@ async def test_content_is_for_nodes_that_use_it() -> None:
             Put(keys.project_key("shop"), encode(ProjectRecord(ProjectSpec("shop"), (SECRET,)))),
             Put(keys.assignment_key(node_id(1)), encode(stored)),
         )
-        newest = assignment_push(cluster.mirror.snapshot, node_id(1))
+        newest = build_assignment_push(cluster.mirror.snapshot, node_id(1))
         assert newest is not None
         cluster.streams.push(newest)
         answer = await stub.GetContent(request, timeout=ANSWER_S)

@@ -19,7 +19,7 @@ from dray.cli.storage import volume_copies
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.log import get_logger
 from dray.model import VolumeSpec
-from dray.node.agent.session.storage import removed
+from dray.node.agent.session.storage import remove_storage
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import VolumeRequest
@@ -71,7 +71,7 @@ class Cluster:
 
     def remove_storage(self, node, removal):
         """Remove a volume from an engine."""
-        return removed(self.runtimes[node], removal)
+        return remove_storage(self.runtimes[node], removal)
 
 
 @pytest.fixture

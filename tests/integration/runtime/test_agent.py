@@ -25,7 +25,7 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.node.agent.agent import Agent
-from dray.node.agent.core.container_request import Work, container_request
+from dray.node.agent.core.container_request import AttemptSpec, container_request
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.interface import ContainerNetwork
 from tests.lab import BUSYBOX, Host
@@ -197,7 +197,7 @@ async def test_anonymous_volumes_stay_with_their_slot(rig: Rig, host: Host, is_u
         return container
 
     if is_upgraded:
-        work = Work(CLUSTER, "n1", a_task(1), entry, ProjectParts("shop"), 1)
+        work = AttemptSpec(CLUSTER, "n1", a_task(1), entry, ProjectParts("shop"), 1)
         request = container_request(work, ContainerNetwork(), mounts=mounts, shared={})
         runtime = rig.connect()
         await runtime.start((await runtime.create(request)).container_id)

@@ -43,7 +43,7 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.node.agent.faults import Faults
-from dray.node.resources.monitor import MachineMonitor
+from dray.node.resources.monitor import HostMonitor
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine
@@ -419,7 +419,7 @@ async def test_a_disk_that_runs_short_is_a_fault_until_there_is_room(short_disk:
     clock = SystemClock()
     faults = Faults(clock, get_logger("faults"))
     runtime = FakeRuntime(FakeEngine(clock.unix_s))
-    watch = MachineMonitor(runtime, dict, faults, clock, short_disk)
+    watch = HostMonitor(runtime, dict, faults, clock, short_disk)
 
     async def told() -> dict[FaultKind, str]:
         await watch.measure()

@@ -26,7 +26,7 @@ from dray.log import get_logger
 from dray.names import RandomIds
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
 from dray.scheduler.leader.election.state_file import StateFile
-from dray.scheduler.leader.round import Rounds
+from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.store.core.keys import LEADER, Kind, prefix_of
@@ -98,7 +98,7 @@ async def main(endpoint: HostPort, folder: Path, ttl_s: int, *, has_fence: bool)
             log=LOG,
             registered=lambda: frozenset(mirror.snapshot.nodes),
         )
-        rounds = Rounds(
+        rounds = SchedulingLoop(
             term,
             store=store,
             mirror=mirror,

@@ -15,8 +15,8 @@ from dray.errors import FailedPrecondition
 from dray.ingress import Acme
 from dray.log import get_logger
 from dray.scheduler.ingress.dns_records import DnsRecords
-from dray.scheduler.ingress.orders import order, register
-from dray.scheduler.ingress.pem import life_of, thumbprint
+from dray.scheduler.ingress.orders import order_certificate, register_account
+from dray.scheduler.ingress.pem import thumbprint, validity_period
 from tests.lab.acme import HERE, acme_server
 
 HEAD: Final = b"HTTP/1.0 200 OK\r\n\r\n"
@@ -35,9 +35,9 @@ async def _wildcard(acme: Acme, key: PrivateKey, account: str, hook: Path) -> No
     host, clock, log = "*.example.com", SystemClock(), get_logger("test")
     for command, why in (("", "write the command"), ("false", "acme_dns failed: status 1")):
         with pytest.raises(FailedPrecondition, match=why):
-            await order(acme, key, account, host, clock, DnsRecords(command, log))
-    chain, _ = await order(acme, key, account, host, clock, DnsRecords(str(hook), log))
-    assert life_of(chain)[1] > clock.unix_s()
+            await order_certificate(acme, key, account, host, clock, DnsRecords(command, log))
+    chain, _ = await order_certificate(acme, key, account, host, clock, DnsRecords(str(hook), log))
+    assert validity_period(chain)[1] > clock.unix_s()
     said = (await asyncio.to_thread(Path(f"{hook}.log").read_text)).splitlines()
     assert [each.split()[:2] for each in said] == [
         ["present", "_acme-challenge.example.com."],
@@ -48,10 +48,10 @@ async def _wildcard(acme: Acme, key: PrivateKey, account: str, hook: Path) -> No
 async def _orders(acme: Acme, port: int, hook: Path) -> None:
     """Order while nobody answers for the name, somebody else does, and the right one."""
     key, clock, records = new_key(), SystemClock(), DnsRecords("", get_logger("test"))
-    account = await register(acme, key)
-    assert await register(acme, key) == account
+    account = await register_account(acme, key)
+    assert await register_account(acme, key) == account
     with pytest.raises(FailedPrecondition, match="connection refused"):
-        await order(acme, key, account, "a.example.com", clock, records)
+        await order_certificate(acme, key, account, "a.example.com", clock, records)
     print_ = "wrong"
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -62,12 +62,12 @@ async def _orders(acme: Acme, port: int, hook: Path) -> None:
 
     async with await asyncio.start_server(answer, "127.0.0.1", port):
         with pytest.raises(FailedPrecondition, match="did not match this challenge"):
-            await order(acme, key, account, "b.example.com", clock, records)
+            await order_certificate(acme, key, account, "b.example.com", clock, records)
         print_ = thumbprint(key)
-        chain, _ = await order(acme, key, account, "c.example.com", clock, records)
-        assert life_of(chain)[1] > clock.unix_s()
+        chain, _ = await order_certificate(acme, key, account, "c.example.com", clock, records)
+        assert validity_period(chain)[1] > clock.unix_s()
     with pytest.raises(FailedPrecondition, match="certificate verify failed"):
-        await register(Acme(acme.url), key)
+        await register_account(Acme(acme.url), key)
     await _wildcard(acme, key, account, hook)
 
 

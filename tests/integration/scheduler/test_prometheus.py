@@ -12,9 +12,9 @@ import pytest
 from dray.model import PrometheusTarget
 from dray.node_messages import OpenRelay
 from dray.scheduler.api.core.interfaces import RelayBroker
-from dray.scheduler.leader.prometheus import ask_prometheus
+from dray.scheduler.leader.prometheus import query_prometheus
 from dray.scheduler.planning.reconcile import AssignedTask
-from dray.scheduler.planning.scaling.answers import Answer
+from dray.scheduler.planning.scaling.metric_values import MetricValue
 from tests.builders import a_task, node_id
 
 REPLY = b'{"status":"success","data":{"resultType":"scalar","result":[1,"%d"]}}'
@@ -25,9 +25,11 @@ NO_SERVICES: dict[str, AssignedTask | None] = {}
 
 
 @pytest.mark.parametrize(
-    ("body", "expected"), [(REPLY % 7, Answer(7.0)), (b"x" * 100_000, None)], ids=["one", "large"]
+    ("body", "expected"),
+    [(REPLY % 7, MetricValue(7.0)), (b"x" * 100_000, None)],
+    ids=["one", "large"],
 )
-async def test_a_prometheus_is_asked(body: bytes, expected: Answer | None) -> None:
+async def test_a_prometheus_is_asked(body: bytes, expected: MetricValue | None) -> None:
     """The query is escaped, and an answer without end is cut off. Nobody is asked unallowed."""
     paths = []
 
@@ -40,10 +42,10 @@ async def test_a_prometheus_is_asked(body: bytes, expected: Answer | None) -> No
     async with server:
         port = server.sockets[0].getsockname()[1]
         target = PrometheusTarget(f"http://127.0.0.1:{port}/prom/", 'sum(a{b="c d"})', 2)
-        refused = await ask_prometheus(target, (), NO_SERVICES.__getitem__, NO_RELAYS)
+        refused = await query_prometheus(target, (), NO_SERVICES.__getitem__, NO_RELAYS)
         assert (refused.value, paths) == (None, [])
         allowed = ("127.0.0.0/8",)
-        found = await ask_prometheus(target, allowed, NO_SERVICES.__getitem__, NO_RELAYS)
+        found = await query_prometheus(target, allowed, NO_SERVICES.__getitem__, NO_RELAYS)
     assert paths == [b"/prom/api/v1/query?query=sum%28a%7Bb%3D%22c%20d%22%7D%29"]
     if expected is None:
         assert "too large" in found.problem
@@ -80,11 +82,11 @@ async def test_a_service_of_the_project_is_asked_in_its_container() -> None:
     """By its name and port; one without replicas is told."""
     relays, services = Relays(), {"prometheus": TASK, "new": None}
     answers = [
-        await ask_prometheus(
+        await query_prometheus(
             PrometheusTarget(f"http://{name}:9090", "up", 2), (), services.__getitem__, relays
         )
         for name in ("prometheus", "new")
     ]
-    assert answers == [Answer(7.0), Answer(problem="no replica of new serves")]
+    assert answers == [MetricValue(7.0), MetricValue(problem="no replica of new serves")]
     assert relays.asked == [(TASK.task.task_id, 9090)]
     assert relays.sent.startswith(b"GET /api/v1/query?query=up HTTP/1.1\r\nHost: prometheus:9090")

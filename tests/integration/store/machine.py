@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from dray.access.authority import Authority
-from dray.access.lineage import Lineage
+from dray.access.ca_rotation import CaBundle
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.certificate import issue_store_certificate, write_store_authority
 from dray.cli.machine.store.settings import (
@@ -40,8 +40,8 @@ class StoreMachine:
         self.address = ".".join(["127", *(str(numbers.randint(1, 254)) for _ in range(3))])
         self.layout = Layout(folder / name)
         self.layout.settings.mkdir(parents=True)
-        write_store_authority(self.layout, Lineage(authority))
-        issue_store_certificate(self.layout, Lineage(authority), self.address, NOW_S)
+        write_store_authority(self.layout, CaBundle(authority))
+        issue_store_certificate(self.layout, CaBundle(authority), self.address, NOW_S)
         self._process: Process | None = None
 
     @property

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.machine.store.alone import go_alone
+from dray.cli.machine.store.single_member import make_single_member
 from dray.errors import Unavailable
 from dray.scheduler.init import run_init
 from tests.integration.store.machine import StoreMachine, machines
@@ -71,7 +71,7 @@ def test_a_killed_server_goes_on_alone(tmp_path: Path) -> None:
         first.kill()
         second.kill()
 
-        assert go_alone(first.layout, first.name, first.address) == 2
+        assert make_single_member(first.layout, first.name, first.address) == 2
         first.configure()
         first.start()
         wait_for(partial(write, first, "/alone"), "it takes writes", ignore=(Unavailable,))

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from dray.access.authority import Authority
-from dray.access.lineage import Started
+from dray.access.ca_rotation import EtcdStartRecord
 from dray.addresses import parse_service_url
 from dray.clock import SystemClock
 from dray.errors import Unavailable
@@ -23,18 +23,18 @@ from dray.log import get_logger
 from dray.model import ClusterRecord
 from dray.names import RequestId, SchedulerId
 from dray.ports import PEER_PORT, STORE_PORT
-from dray.scheduler.access.certificates import sealed
-from dray.scheduler.access.core.store_authority import behind, store_ids
-from dray.scheduler.access.store_identity import StoreIdentity
+from dray.scheduler.access.certificates import encrypt_ca
+from dray.scheduler.access.core.etcd_ca_rotation import etcd_ca_ids, managers_on_old_ca
+from dray.scheduler.access.etcd_certificates import EtcdCertificateSync
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
-from dray.scheduler.api.writes.core.cluster import authorities
-from dray.scheduler.api.writes.core.draft import Call, Draft
+from dray.scheduler.api.writes.core.cluster import ca_rotation
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import AUTHORITY, CLUSTER, scheduler_key
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.etcd import EtcdStore
-from dray.scheduler.store.etcd.follow import all_answer
+from dray.scheduler.store.etcd.member_sync import are_all_members_healthy
 from dray.scheduler.store.interface import Committed, Put, Txn
 from dray.scheduler.store.mirror import Mirror
 from dray.tls import Tls
@@ -104,13 +104,13 @@ async def manager(
     files = machine.layout.store_identity
 
     async def can_spare_one() -> bool:
-        return await all_answer(store, await asyncio.to_thread(files.read))
+        return await are_all_members_healthy(store, await asyncio.to_thread(files.read))
 
     async def show(tls: Tls) -> None:
         await store.show(tls)
         await other.show(tls)
 
-    identity = StoreIdentity(files, own, SEALER, store, show, can_spare_one, LOG)
+    identity = EtcdCertificateSync(files, own, SEALER, store, show, can_spare_one, LOG)
     tasks = [asyncio.create_task(each) for each in (mirror.run(), identity.run(mirror, CLOCK))]
     try:
         yield store, mirror
@@ -176,7 +176,7 @@ class Writer:
 def check_trust(machine: StoreMachine, wanted: tuple[str, ...], stranger: Path) -> None:
     """Fail unless a machine's etcd takes its own certificate, and not one of the old authority."""
     files = machine.layout.store_identity
-    started = Started.read(files.ca)
+    started = EtcdStartRecord.read(files.ca)
     assert started is not None
     assert started.trusted == wanted
     own = machine.layout.root / "own.pem"
@@ -211,7 +211,7 @@ async def test_writes_go_on_while_the_authority_is_replaced(
     async with contextlib.AsyncExitStack() as stack:
         writes = await store_of(three[0], three)
         stack.push_async_callback(writes.close)
-        signing = (sealed(each, SEALER, NOW_S) for each in (Authority.new(NOW_S), authority))
+        signing = (encrypt_ca(each, SEALER, NOW_S) for each in (Authority.new(NOW_S), authority))
         record = AuthorityRecord(*((each,) for each in signing))
         begin = (Put(CLUSTER, encode(ClusterRecord(CLUSTER_ID))), Put(AUTHORITY, encode(record)))
         await writes.commit(Txn((), begin))
@@ -237,12 +237,12 @@ async def test_writes_go_on_while_the_authority_is_replaced(
         def has_followed(snapshot: Snapshot, authorities: int) -> bool:
             found = snapshot.authority
             is_stored = found is not None and len(found.store) == authorities
-            return is_stored and all_say_so(snapshot) and not behind(snapshot)
+            return is_stored and all_say_so(snapshot) and not managers_on_old_ca(snapshot)
 
         snapshot = await snapshot_when(mirror, all_say_so)
-        new, of_store = (sealed(Authority.new(NOW_S), SEALER, NOW_S) for _ in range(2))
-        call = Call(RequestId(an_id(9)), NOW_S + 60.0)
-        await carry_out(authorities.replace(snapshot, new, of_store, call))
+        new, of_store = (encrypt_ca(Authority.new(NOW_S), SEALER, NOW_S) for _ in range(2))
+        call = WriteContext(RequestId(an_id(9)), NOW_S + 60.0)
+        await carry_out(ca_rotation.replace(snapshot, new, of_store, call))
         snapshot = await snapshot_when(mirror, lambda each: has_followed(each, 2))
         await writer.more()
         for machine in three:  # a new connection, with the new certificate on both sides
@@ -251,7 +251,7 @@ async def test_writes_go_on_while_the_authority_is_replaced(
             await fresh.close()
         assert ended == []
 
-        await carry_out(authorities.retire(snapshot, {}, call, caller="", force=False))
+        await carry_out(ca_rotation.retire(snapshot, {}, call, caller="", force=False))
         if late:
             await writer.more()
             assert ended == []
@@ -261,4 +261,4 @@ async def test_writes_go_on_while_the_authority_is_replaced(
         assert ended == ["n1", "n2", "n3"]
         assert snapshot.authority is not None
         for machine in three:
-            await asyncio.to_thread(check_trust, machine, store_ids(snapshot.authority), stranger)
+            await asyncio.to_thread(check_trust, machine, etcd_ca_ids(snapshot.authority), stranger)

@@ -15,8 +15,8 @@ from dray.addresses import parse_service_url
 from dray.cli.app import main
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.backup import backup
+from dray.cli.machine.store.encryption import Secret
 from dray.cli.machine.store.restore import restore
-from dray.cli.machine.store.sealed import Secret
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
 from dray.model import ClusterRecord
 from dray.scheduler.init import run_init

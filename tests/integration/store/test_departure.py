@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.store.departure import OwnServer, own_server
+from dray.cli.machine.store.departure import LocalEtcdMember, local_etcd_member
 from dray.cli.machine.store.members import join_store, promote_member
 from dray.errors import FailedPrecondition
 from tests.integration.store.machine import StoreMachine, machines
 
 
-def server_of(machine: StoreMachine, managers: list[StoreMachine]) -> OwnServer:
+def server_of(machine: StoreMachine, managers: list[StoreMachine]) -> LocalEtcdMember:
     """Return a machine's etcd as `dray leave` finds it."""
-    found = own_server(machine.layout, [each.address for each in managers])
+    found = local_etcd_member(machine.layout, [each.address for each in managers])
     assert found is not None
     return found
 
@@ -29,7 +29,7 @@ def obstacle(machine: StoreMachine, managers: list[StoreMachine]) -> str:
 @pytest.mark.timeout(180)
 def test_managers_leave_one_after_the_other(tmp_path: Path) -> None:
     """Whom the others need stays, and so does the last one; leaving twice is no mistake."""
-    assert own_server(Layout(tmp_path), []) is None
+    assert local_etcd_member(Layout(tmp_path), []) is None
     with machines(tmp_path, 2) as managers:
         first, second = managers
         first.configure()

@@ -14,14 +14,14 @@ from typing import TypeVar
 import pytest
 
 from dray.access.authority import Authority
-from dray.access.lineage import Lineage
+from dray.access.ca_rotation import CaBundle
 from dray.addresses import parse_service_url
 from dray.cli.machine.store.certificate import (
     issue_store_certificate,
     read_store_authority,
 )
 from dray.cli.machine.store.members import (
-    holds_data,
+    has_etcd_data,
     join_store,
     move_member,
     promote_member,
@@ -30,7 +30,7 @@ from dray.cli.machine.store.members import (
 from dray.errors import AlreadyExists, DrayError, FailedPrecondition, NotFound
 from dray.ports import STORE_PORT
 from dray.scheduler.store.etcd import EtcdLimits, EtcdStore
-from dray.scheduler.store.etcd.follow import current_status
+from dray.scheduler.store.etcd.member_sync import current_status
 from dray.scheduler.store.etcd.members import EtcdMember, EtcdMembers
 from dray.scheduler.store.interface import Committed, Put, Txn
 from dray.tls import Tls
@@ -191,8 +191,8 @@ def test_a_member_that_lost_its_data_comes_as_a_new_one(three: list[StoreMachine
     found(first)
     join(first, second)
     old = members_of(first)["n2"].member_id
-    assert holds_data(second.layout)
-    assert not holds_data(third.layout)
+    assert has_etcd_data(second.layout)
+    assert not has_etcd_data(third.layout)
     with pytest.raises(
         FailedPrecondition, match="n3 has data of an etcd that it does not belong to"
     ):
@@ -239,7 +239,9 @@ def test_a_stranger_gets_nowhere(three: list[StoreMachine], tmp_path: Path) -> N
     cluster = join_store(first.url, second.tls, "n2", second.address)
     with machines(tmp_path / "other", 1) as (stranger,):
         assert not write(first, "/stranger", stranger.tls)
-        issue_store_certificate(second.layout, Lineage(Authority.new(NOW_S)), second.address, NOW_S)
+        issue_store_certificate(
+            second.layout, CaBundle(Authority.new(NOW_S)), second.address, NOW_S
+        )
         second.configure(cluster)
         second.start()
         wait_for(lambda: "rejected connection" in first.log.read_text(), "it is turned away")

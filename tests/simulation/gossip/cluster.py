@@ -17,23 +17,23 @@ from dray.node.gossip.core.interface import (
     ClockRead,
     Core,
     DatagramReceived,
+    EchoRepliesStopped,
     Effect,
     Event,
     EvidenceChanged,
     FactRefused,
     Join,
-    KernelFellSilent,
     MemberChanged,
     OpenStream,
-    ProbeReach,
-    ReachProbed,
     SendDatagram,
+    StartTcpProbe,
     StreamReceived,
+    TcpProbeFinished,
     TimerFired,
     TimerKey,
     ViewChanged,
 )
-from dray.node.gossip.core.members.pulse import BEAT_S, Pulse
+from dray.node.gossip.core.members.echo_monitor import ECHO_INTERVAL_S, EchoMonitor
 from dray.node.gossip.core.swim import SwimCore
 from tests.simulation.gossip.world import Action, Arm, Connect, Note, Outcome, Reply, Send, World
 
@@ -99,7 +99,7 @@ class GossipMachine:
                 return []
             return self.command(StreamReceived(Address(to, PORT), tag, data), now_s)
         assert isinstance(tag, str)
-        return self.command(ReachProbed(NodeId(tag), REACHES[outcome], data), now_s)
+        return self.command(TcpProbeFinished(NodeId(tag), REACHES[outcome], data), now_s)
 
     def _actions(self, effects: list[Effect]) -> list[Action]:
         self._seen(effects)
@@ -113,7 +113,7 @@ class GossipMachine:
                 case OpenStream():
                     host, tag = effect.to.host, effect.stream_id
                     actions.append(Connect(host, effect.data, tag, effect.deadline_s))
-                case ProbeReach():
+                case StartTcpProbe():
                     host, target = effect.to.host, effect.target
                     actions.append(Connect(host, effect.data, target, effect.deadline_s))
                 case AnswerStream():
@@ -185,21 +185,21 @@ class GossipCluster:
         machine = GossipMachine(core, self._remember)
         self.world.add(self._hosts[name], machine)
         if self._has_echoes:
-            self._beat(name, machine, Pulse(WorldEchoes(self.world, self._hosts[name])))
+            self._beat(name, machine, EchoMonitor(WorldEchoes(self.world, self._hosts[name])))
         error_s = rng.uniform(*(CLOCK_ERRORS_S if rng.random() < CLOCKS_RIGHT else CLOCK_WRONG_S))
         self.command(name, ClockRead(self.world.now_s + error_s))
         seeds = tuple(Address(host, PORT) for host in list(self._hosts.values())[:1])
         if is_joining:
             self.command(name, Join(seeds))
 
-    def _beat(self, name: str, machine: GossipMachine, pulse: Pulse) -> None:
+    def _beat(self, name: str, machine: GossipMachine, pulse: EchoMonitor) -> None:
         """Watch a node's neighbour as its driver does, for as long as this life lasts."""
         world, host = self.world, self._hosts[name]
         if world.machine(host) is not machine:
             return
         if world.is_running(host) and (silent := pulse.beat(machine.core.neighbour())):
-            self.command(name, KernelFellSilent(silent))
-        world.at(world.now_s + BEAT_S, lambda: self._beat(name, machine, pulse))
+            self.command(name, EchoRepliesStopped(silent))
+        world.at(world.now_s + ECHO_INTERVAL_S, lambda: self._beat(name, machine, pulse))
 
     def start_at(self, host: str) -> None:
         """Start the node at this address again."""

@@ -19,7 +19,7 @@ from dray.scheduler.leader.election.state_file import StateFile
 from dray.scheduler.leader.election.witnesses import LeaderWitnesses
 from dray.scheduler.leader.leadership import SchedulerLeadership
 from dray.scheduler.leader.rebalancing import Rebalancing
-from dray.scheduler.leader.round import Rounds
+from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.leader.scaling import ScalingLoop
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.relays import Relays
@@ -187,7 +187,7 @@ class SimScheduler:
             def on_news(status: RoundStatus | None) -> None:
                 leadership.refresh(status, tasks=rounds.tasks)
 
-            rounds = Rounds(
+            rounds = SchedulingLoop(
                 term,
                 store=rounds_store,
                 mirror=mirror,

@@ -7,7 +7,7 @@ import pytest
 from dray.model import NodeCondition
 from dray.names import NodeId
 from dray.scheduler.leader import round as rounds
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.round.transactions import fences_of
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare
@@ -25,21 +25,21 @@ def is_found(says: str, first: int) -> bool:
 def test_acts_on_an_unknown_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node whose stream is lost, and that a peer still hears, is considered down."""
 
-    def is_down(situation: Situation, node_id: NodeId) -> bool:
+    def is_down(situation: PlanningContext, node_id: NodeId) -> bool:
         node = situation.node(node_id)
         return node is not None and node.condition in (
             NodeCondition.DOWN,
             NodeCondition.UNREACHABLE,
         )
 
-    monkeypatch.setattr(Situation, "is_down", is_down)
+    monkeypatch.setattr(PlanningContext, "is_down", is_down)
     assert is_found("without a reason", 3)
 
 
 def test_slots_that_are_not_replaced_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing is ever done about a node that is down."""
-    monkeypatch.setattr(Situation, "is_down", lambda *_: False)
-    monkeypatch.setattr(Situation, "is_given_up", lambda *_, **__: False)
+    monkeypatch.setattr(PlanningContext, "is_down", lambda *_: False)
+    monkeypatch.setattr(PlanningContext, "is_given_up", lambda *_, **__: False)
     assert is_found("has had no task since", 19)
 
 
@@ -50,5 +50,5 @@ def test_a_missing_fence_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
         return tuple(each for each in fences_of(snapshot, leader) if each != leader)
 
     monkeypatch.setattr(rounds, "fences_of", unfenced)
-    monkeypatch.setattr(rounds.Rounds, "_why", lambda *_: rounds._End.CONFLICT)
+    monkeypatch.setattr(rounds.SchedulingLoop, "_why", lambda *_: rounds._End.CONFLICT)
     assert is_found("after it had ended", 17)

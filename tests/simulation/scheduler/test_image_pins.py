@@ -8,9 +8,9 @@ import pytest
 
 from dray.errors import InvalidRequest
 from dray.model import ImagePin, JobRun, ProjectSpec, ServiceKey
-from dray.revisions import restored
-from dray.scheduler.nodes.core.assignment_push import assignment_push
-from dray.scheduler.planning.jobs.runs import run_of
+from dray.revisions import rollback_spec
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
+from dray.scheduler.planning.jobs.runs import build_run_service
 from tests.builders import a_record, a_service
 from tests.edits.cluster import Cluster
 
@@ -26,7 +26,7 @@ def deploy(cluster: Cluster, pin: ImagePin | None, image: str = "app:1", replica
     images = {
         entry.template.container.image.reference
         for node_id in snapshot.assignments
-        for entry in assignment_push(snapshot, node_id).assignment.specs
+        for entry in build_assignment_push(snapshot, node_id).assignment.specs
     }
     return {held.task.task_id for held in cluster.containers(ServiceKey("shop", "web"))}, images
 
@@ -57,7 +57,7 @@ def test_an_apply_without_a_pin_keeps_the_stored_one() -> None:
 def test_a_run_has_the_pin_of_its_job() -> None:
     """Every run of a revision has one image."""
     job = a_record(replace(a_service(image="app:1"), image_pin=ImagePin(OLD)))
-    run = run_of(job, JobRun("web", 1), 0.0)
+    run = build_run_service(job, JobRun("web", 1), 0.0)
     assert run.spec_entry.template.container.image.reference == f"app:1@{OLD}"
 
 
@@ -66,6 +66,6 @@ def test_a_revert_returns_to_the_pinned_image() -> None:
     unpinned = a_service(image="app:1")
     adopted = replace(unpinned, image_pin=ImagePin(OLD, is_adopted=True))
     moved = replace(unpinned, image_pin=ImagePin(NEW))
-    assert restored(unpinned, adopted) == adopted
-    assert restored(adopted, moved) == adopted
-    assert not restored(adopted, moved).keeps_tasks_of(moved)
+    assert rollback_spec(unpinned, adopted) == adopted
+    assert rollback_spec(adopted, moved) == adopted
+    assert not rollback_spec(adopted, moved).keeps_tasks_of(moved)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.model import Autoscale, ServiceExtensions, ServiceKey
-from dray.scheduler.planning.scaling import SHRINK_AFTER_S
+from dray.scheduler.planning.scaling import SCALE_DOWN_WINDOW_S
 from dray.scheduler.store.core.keys import scaling_key
 from dray.scheduler.store.core.records import ScalingVerdict
 from tests.builders import a_service, reserving
@@ -79,7 +79,7 @@ def test_one_step_for_each_change_of_the_load(number: int) -> None:
         assert await scaled.under(600, FOLLOWED_S) == 5
         assert await scaled.under(2_000, FOLLOWED_S) == 8
         scaled.kill_leader()
-        assert await scaled.under(200, SHRINK_AFTER_S) == 8
+        assert await scaled.under(200, SCALE_DOWN_WINDOW_S) == 8
         assert await scaled.under(200, FOLLOWED_S) == 2
         assert scaled.decided == [2, 5, 8, 2]
         assert not scaled.world.checker.not_as_asked()
@@ -108,9 +108,9 @@ def scaled_world(seed: int) -> SchedulerWorld:
         assert await scaled.under(600, FOLLOWED_S) == 5
         assert await scaled.reaches(2_000, 8, GROWN_S)
         scaled.kill_leader()
-        assert await scaled.under(200, SHRINK_AFTER_S) == 8
+        assert await scaled.under(200, SCALE_DOWN_WINDOW_S) == 8
         # Each leader that faults of the store depose begins the five minutes again.
-        assert await scaled.reaches(200, 2, 2 * SHRINK_AFTER_S)
+        assert await scaled.reaches(200, 2, 2 * SCALE_DOWN_WINDOW_S)
         assert await scaled.under(200, FOLLOWED_S) == 2
         top = scaled.decided.index(8)
         assert scaled.decided[: top + 1] == sorted(scaled.decided[: top + 1])

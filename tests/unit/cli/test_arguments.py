@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from dray.cli.app import _parser, main
-from dray.cli.command_line.arguments import moment_unix_s
+from dray.cli.command_line.arguments import parse_time
 
 NOW_S = 1_700_000_000.0  # 2023-11-14T22:13:20Z
 
@@ -44,7 +44,7 @@ def in_berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 )
 def test_moments(text: str, ago_s: float) -> None:
     """A duration is before now, a number is a Unix time, and all else ISO 8601."""
-    assert moment_unix_s(text, NOW_S) == NOW_S - ago_s
+    assert parse_time(text, NOW_S) == NOW_S - ago_s
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_moments(text: str, ago_s: float) -> None:
 def test_what_is_no_moment(text: str) -> None:
     """The message names what is possible; milliseconds are not taken for seconds."""
     with pytest.raises(argparse.ArgumentTypeError, match=r"write 10m .* or a Unix time in seconds"):
-        moment_unix_s(text, NOW_S)
+        parse_time(text, NOW_S)
 
 
 def test_logs_and_events_take_moments(capsys: pytest.CaptureFixture[str]) -> None:

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from dray.cli.app import VERBS, help_of, main
-from dray.cli.command_line import completable
-from dray.cli.command_line.completable import kind_of
+from dray.cli.command_line import completion_candidates
+from dray.cli.command_line.completion_candidates import completion_kind
 from dray.errors import Unavailable
 
 
@@ -62,7 +62,7 @@ def test_names_are_no_commands(
 ) -> None:
     """Bash would run what stands in them when somebody presses Tab."""
     found = ["shop/data", "$(date)", "a b", "`date`", "n1.example"]
-    monkeypatch.setitem(completable.KINDS, "volumes", lambda _: found)  # type: ignore[arg-type]
+    monkeypatch.setitem(completion_candidates.KINDS, "volumes", lambda _: found)  # type: ignore[arg-type]
     assert main(["completion", "volumes"], {}) == 0
     assert capsys.readouterr().out.split("\n") == ["n1.example", "shop/data", ""]
 
@@ -104,7 +104,7 @@ def test_bash_asks_for_names(capsys: pytest.CaptureFixture[str], tmp_path: Path)
 )
 def test_what_a_word_may_be(line: str, kind: str) -> None:
     """Each command's parser says it, so that new commands are completed as well."""
-    assert kind_of(line.split()) == kind
+    assert completion_kind(line.split()) == kind
 
 
 def test_services_of_the_file_need_no_cluster(
@@ -115,7 +115,7 @@ def test_services_of_the_file_need_no_cluster(
     def unanswered(*_: object) -> None:
         raise Unavailable("the cluster does not answer in time")
 
-    monkeypatch.setattr(completable, "_ask", unanswered)
+    monkeypatch.setattr(completion_candidates, "_ask", unanswered)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "compose.yaml").write_text("services: {web: {image: a}, db: {image: b}}")
     assert main(["completion", "names", "logs"], {}) == 0

@@ -14,10 +14,10 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.cli.access import renewal
-from dray.cli.access.contexts import Contexts, config_folder
+from dray.cli.access.contexts import Contexts, config_directory
 from dray.cli.access.saved_context import SavedContext
 from dray.cli.app import main
-from dray.cli.connection import again
+from dray.cli.connection import refresh_context
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.settings import CliSettings
@@ -39,7 +39,7 @@ def a_context(name: str, *hosts: str) -> SavedContext:
 def _home(tmp_path: Path) -> dict[str, str]:
     """An environment with the contexts "one", which is in use, and "two"."""
     home = {"HOME": str(tmp_path)}
-    contexts = Contexts(config_folder(home))
+    contexts = Contexts(config_directory(home))
     contexts.save(a_context("one", "192.0.2.1", "192.0.2.2"), **FILES)
     contexts.save(a_context("two", "192.0.2.9"), **FILES)
     contexts.use("one")
@@ -75,7 +75,7 @@ def test_which_context_counts(
 
 def test_a_context_wins_over_the_file_and_gives_way_to_certificates(home: dict[str, str]) -> None:
     """The three files of a certificate are never mixed."""
-    config_folder(home).joinpath("cli.toml").write_text(
+    config_directory(home).joinpath("cli.toml").write_text(
         'host = "a"\nformat = "json"\ntls_cert = "/c"\ntls_key = "/k"\ntls_ca = "/a"\n'
     )
     settings = CliSettings.load({}, home)
@@ -109,7 +109,7 @@ def test_a_damaged_context_is_told(
     home: dict[str, str], capsys: pytest.CaptureFixture[str], content: str
 ) -> None:
     """The list still has the others, and the damaged one can be removed."""
-    contexts = Contexts(config_folder(home))
+    contexts = Contexts(config_directory(home))
     contexts.read("two").folder.joinpath("context.toml").write_text(content)
     with pytest.raises(UsageError, match="is damaged"):
         contexts.read("two")
@@ -146,12 +146,12 @@ def test_contexts_are_listed_chosen_and_removed(
     assert main(["context", "show"], home) == ExitCode.USAGE
     assert "no context is in use" in capsys.readouterr().err
     assert main(["context", "rm", "../one"], home) == ExitCode.USAGE
-    assert Contexts(config_folder(home)).names() == ["one"]
+    assert Contexts(config_directory(home)).names() == ["one"]
 
 
 def test_a_key_is_for_its_owner_alone(home: dict[str, str]) -> None:
     """A context is replaced as a whole, and nothing else is left."""
-    contexts = Contexts(config_folder(home))
+    contexts = Contexts(config_directory(home))
     saved = contexts.save(a_context("one", "a"), **FILES | {"private_key": b"other"})
     assert (saved.key.read_bytes(), saved.hosts[0].host) == (b"other", "a")
     assert stat.S_IMODE(saved.key.stat().st_mode) == 0o600
@@ -182,9 +182,9 @@ def test_a_cluster_that_has_moved_is_asked_where_it_is(
 def test_names_that_cannot_be(home: dict[str, str], name: str) -> None:
     """A name is one folder of the contexts."""
     with pytest.raises(UsageError):
-        Contexts(config_folder(home)).save(a_context(name, "a"), **FILES)
+        Contexts(config_directory(home)).save(a_context(name, "a"), **FILES)
     with pytest.raises(UsageError):
-        Contexts(config_folder(home)).read(name)
+        Contexts(config_directory(home)).read(name)
 
 
 def test_a_place_that_cannot_be_written_is_found_before(tmp_path: Path) -> None:
@@ -209,7 +209,7 @@ def test_a_renewal_is_tried_once_an_hour(
     laters_s: tuple[float, ...],
 ) -> None:
     """From the second day of its 90 on, beside whatever command comes; if it ends soon, sooner."""
-    saved = Contexts(config_folder(home)).read("one")
+    saved = Contexts(config_directory(home)).read("one")
     assert renewal.is_due(saved, NOW_S - 88.9 * 86_400.0)
     assert not renewal.is_due(saved, NOW_S - 89.1 * 86_400.0)
     begun: list[list[str]] = []
@@ -217,7 +217,7 @@ def test_a_renewal_is_tried_once_an_hour(
     mark_s = 0.0
     for later_s in laters_s:
         held = dataclasses.replace(saved, ends_unix_s=mark_s + left_s)
-        renewal.begin(held, home, mark_s + later_s)
+        renewal.start_renewal(held, home, mark_s + later_s)
         mark_s = mark_s or saved.folder.joinpath("renewing").stat().st_mtime
     assert [words[-3:] for words in begun] == [["context", "renew", "one"]] * 2
 
@@ -227,13 +227,15 @@ def test_a_long_command_connects_again_with_what_was_renewed(home: dict[str, str
     context = Context(CliSettings.load({}, home), io.StringIO(), io.StringIO())
     assert context.settings.context is not None
     later = dataclasses.replace(context.settings.context, ends_unix_s=NOW_S + 60.0)
-    Contexts(config_folder(home)).renewed(later, certificate=b"new", authorities=b"new")
+    Contexts(config_directory(home)).renewed(later, certificate=b"new", authorities=b"new")
     first, second = context.settings.hosts
-    settings = again(context, second).settings
+    settings = refresh_context(context, second).settings
     assert settings.hosts == (second, first)
     assert settings.context == later
     assert (
-        again(dataclasses.replace(context, settings=CliSettings()), LOCAL[0]).settings.context
+        refresh_context(
+            dataclasses.replace(context, settings=CliSettings()), LOCAL[0]
+        ).settings.context
         is None
     )
 
@@ -251,7 +253,7 @@ def test_reading_a_context_imports_little(home: dict[str, str]) -> None:
 
 def test_a_context_learns_the_other_managers(home):
     """Its first host stays first, one that is away stays, and a malformed address is ignored."""
-    contexts = Contexts(config_folder(home))
+    contexts = Contexts(config_directory(home))
     contexts.add_hosts("one", ["192.0.2.3:7400", "192.0.2.1:7400"])
     contexts.add_hosts("one", ["not an address"])
     assert contexts.read("one") == dataclasses.replace(

@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from dray.cli.compose.host_names import astray
+from dray.cli.compose.host_names import find_dns_problems
 from dray.cli.views.access_log import AccessPrinter, closest_route
 from dray.cli.views.ingress import IngressView
 from dray.model import IngressRoute, IngressScheme, ServiceKey
@@ -84,6 +84,6 @@ def test_names_that_do_not_lead_to_the_cluster() -> None:
         "b.com": frozenset({"8.8.8.8"}),
         "c.com": frozenset({"1.1.1.1", "8.8.4.4"}),
     }
-    assert [host for host, _ in astray(found, {"1.1.1.1"})] == ["a.com", "b.com"]
-    assert [host for host, _ in astray(found, {"10.0.0.1", "1.1.1.1"})] == ["a.com"]
-    assert [host for host, _ in astray(found, ())] == ["a.com"]
+    assert [host for host, _ in find_dns_problems(found, {"1.1.1.1"})] == ["a.com", "b.com"]
+    assert [host for host, _ in find_dns_problems(found, {"10.0.0.1", "1.1.1.1"})] == ["a.com"]
+    assert [host for host, _ in find_dns_problems(found, ())] == ["a.com"]

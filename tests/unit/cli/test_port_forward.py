@@ -6,20 +6,20 @@ import argparse
 
 import pytest
 
-from dray.cli.commands.port_forward import Ports, ports
+from dray.cli.commands.port_forward import PortPair, parse_port_pair
 
 
 @pytest.mark.parametrize(
     ("text", "meant"),
-    [("8080:80", Ports(8080, 80)), ("80", Ports(80, 80)), (":80", Ports(0, 80))],
+    [("8080:80", PortPair(8080, 80)), ("80", PortPair(80, 80)), (":80", PortPair(0, 80))],
 )
-def test_ports(text: str, meant: Ports) -> None:
+def test_ports(text: str, meant: PortPair) -> None:
     """One number is the port on both sides."""
-    assert ports(text) == meant
+    assert parse_port_pair(text) == meant
 
 
 @pytest.mark.parametrize("text", ["", "0", "80:", "65536:80", "a:80", "53/udp", "1:2:3", "²:80"])
 def test_what_is_no_port_is_refused(text: str) -> None:
     """The message has an example."""
     with pytest.raises(argparse.ArgumentTypeError, match="write 8080:80"):
-        ports(text)
+        parse_port_pair(text)

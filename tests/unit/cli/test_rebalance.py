@@ -33,7 +33,7 @@ OTHER = RebalanceRun(RequestId(an_id(2)), RebalanceGoal.EVEN)
 
 def finished(monkeypatch, *runs, limit_s=10.0):
     """Wait for `MINE` while the cluster tells these runs; return the status and both outputs."""
-    monkeypatch.setattr(rebalanced, "LOOK_S", 0.0)
+    monkeypatch.setattr(rebalanced, "POLL_INTERVAL_S", 0.0)
     told = list(runs)
 
     async def get_rebalancing():

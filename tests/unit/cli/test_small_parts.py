@@ -15,11 +15,11 @@ import pytest
 from rich.console import Console
 
 from dray.cli.app import _parser, main
-from dray.cli.archives import Packed, unpack
-from dray.cli.command_line.targets import Named, named, services_of
+from dray.cli.archives import TarStream, unpack
+from dray.cli.command_line.targets import ServiceTarget, parse_services, parse_target
 from dray.cli.commands.cp import _elsewhere
 from dray.cli.commands.exec import _start
-from dray.cli.commands.up import _tell_orphans, say_where
+from dray.cli.commands.up import _tell_orphans, add_source_position
 from dray.cli.compose.selection import scaled, select
 from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
@@ -31,7 +31,7 @@ from dray.cli.views.details import ExplainView
 from dray.cli.views.log_lines import LinePrinter
 from dray.cli.views.scaling import scaling_lines
 from dray.cli.views.tasks import container_ids
-from dray.cli.views.text import age, bytes_text, counted, cpus, instant
+from dray.cli.views.text import bytes_text, cpus, format_age, format_timestamp, pluralize
 from dray.cli.views.top import TopState
 from dray.compose import Loaded, LoadRequest, load
 from dray.errors import AlreadyExists, FailedPrecondition
@@ -76,40 +76,44 @@ def _context(**environment: str) -> Context:
 @pytest.mark.parametrize(
     ("text", "project", "meant"),
     [
-        ("shop/web", None, Named("shop", "web")),
-        ("shop/web.2", None, Named("shop", "web", 2)),
-        ("web.12", "shop", Named("shop", "web", 12)),
-        ("my.web", "shop", Named("shop", "my.web")),
-        ("other/web", "shop", Named("other", "web")),
+        ("shop/web", None, ServiceTarget("shop", "web")),
+        ("shop/web.2", None, ServiceTarget("shop", "web", 2)),
+        ("web.12", "shop", ServiceTarget("shop", "web", 12)),
+        ("my.web", "shop", ServiceTarget("shop", "my.web")),
+        ("other/web", "shop", ServiceTarget("other", "web")),
     ],
 )
-def test_names(text: str, project: str | None, meant: Named) -> None:
+def test_names(text: str, project: str | None, meant: ServiceTarget) -> None:
     """A name in full wins; what it lacks comes from -p."""
-    assert named(text, _given(project), _context()) == meant
+    assert parse_target(text, _given(project), _context()) == meant
 
 
 def test_services_of_one_project() -> None:
     """Each may be named in full; several projects at once are a mistake."""
-    found = services_of(["shop/web", "db"], _given("shop"), _context())
+    found = parse_services(["shop/web", "db"], _given("shop"), _context())
     assert found == ("shop", ["web", "db"])
-    assert services_of([], _given("shop"), _context()) == ("shop", [])
+    assert parse_services([], _given("shop"), _context()) == ("shop", [])
     with pytest.raises(UsageError, match="services of 2 projects at once"):
-        services_of(["shop/web", "other/db"], _given(), _context())
+        parse_services(["shop/web", "other/db"], _given(), _context())
 
 
 def test_a_project_is_named_by_the_environment_or_a_file(tmp_path: Path) -> None:
     """As with Compose: the variable, then the file's own name."""
-    assert named("web", _given(), _context(COMPOSE_PROJECT_NAME="shop")) == Named("shop", "web")
+    assert parse_target("web", _given(), _context(COMPOSE_PROJECT_NAME="shop")) == ServiceTarget(
+        "shop", "web"
+    )
     file = tmp_path / "compose.yaml"
     file.write_text("name: mine\nservices: {web: {image: x}}\n")
-    assert named("web", _given(files=[str(file)]), _context()) == Named("mine", "web")
+    assert parse_target("web", _given(files=[str(file)]), _context()) == ServiceTarget(
+        "mine", "web"
+    )
 
 
 @pytest.mark.parametrize("text", ["", "shop/", "/web"])
 def test_malformed_names_are_refused(text: str) -> None:
     """The message shows the form."""
     with pytest.raises(UsageError, match="does not name a service"):
-        named(text, _given("shop"), _context())
+        parse_target(text, _given("shop"), _context())
 
 
 def test_a_selection_brings_what_it_depends_on() -> None:
@@ -232,14 +236,14 @@ def test_texts() -> None:
         "3.0 TiB",
     ]
     assert [cpus(millis) for millis in (0, 500, 1000, 1250)] == ["0", "0.5", "1", "1.25"]
-    assert [age(NOW_S - passed_s, NOW_S) for passed_s in (0.2, 59, 61, 7200, 90_000)] == [
+    assert [format_age(NOW_S - passed_s, NOW_S) for passed_s in (0.2, 59, 61, 7200, 90_000)] == [
         "0 s",
         "59 s",
         "1 min",
         "2 h",
         "1 d",
     ]
-    assert (instant(0), age(0, NOW_S)) == ("", "")
+    assert (format_timestamp(0), format_age(0, NOW_S)) == ("", "")
 
 
 def test_top_shows_first_what_is_not_well() -> None:
@@ -291,7 +295,7 @@ def test_which_side_of_a_copy_is_in_a_container(text: str, place: tuple[str, str
 
 async def _archive(source: Path, entry: str) -> tuple[io.BytesIO, int]:
     file = io.BytesIO()
-    archive = Packed(source, entry, follow_links=False)
+    archive = TarStream(source, entry, follow_links=False)
     async for piece in archive.pieces():
         file.write(piece)
     file.seek(0)
@@ -420,7 +424,7 @@ def test_what_the_cluster_refuses_is_told_with_its_place(
     loaded = load(LoadRequest((str(file),)), DiskFiles())
     assert isinstance(loaded, Loaded)
     error = AlreadyExists("it is taken", hint="take another", context={"field": field})
-    say_where(error, loaded)
+    add_source_position(error, loaded)
     place = f"{file}:{line}:" if line else "it is taken"
     assert str(error).startswith(place)
     assert str(error).endswith("it is taken (take another)")
@@ -428,16 +432,16 @@ def test_what_the_cluster_refuses_is_told_with_its_place(
 
 def test_nouns_are_counted() -> None:
     """One of them is not several."""
-    assert [counted(number, "task") for number in (0, 1, 2)] == ["0 tasks", "1 task", "2 tasks"]
+    assert [pluralize(number, "task") for number in (0, 1, 2)] == ["0 tasks", "1 task", "2 tasks"]
 
 
 def test_a_slot_is_named_only_where_one_can_be() -> None:
     """`scale web.2=0` is not about all of `web`; a service may be called so."""
     given = argparse.Namespace(project_name="shop", files=None)
     context = Context(CliSettings.load({}, {}), io.StringIO(), io.StringIO())
-    assert named("web.2", given, context) == Named("shop", "web", 2)
-    assert named("web.2", given, context, has_slot=False) == Named("shop", "web.2")
-    assert services_of(["db.15"], given, context) == ("shop", ["db.15"])
+    assert parse_target("web.2", given, context) == ServiceTarget("shop", "web", 2)
+    assert parse_target("web.2", given, context, has_slot=False) == ServiceTarget("shop", "web.2")
+    assert parse_services(["db.15"], given, context) == ("shop", ["db.15"])
 
 
 def test_a_plan_says_how_many_tasks_an_update_replaces() -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dray.cli.app import _meant, _parser
-from dray.cli.command_line.targets import project_if_said, project_of
+from dray.cli.command_line.targets import explicit_project, resolve_project
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
 
@@ -50,8 +50,8 @@ def test_a_project_is_found_by_the_flags_it_was_started_with(folder: Path, verb:
     arguments = [*flags, "--profile", "debug", verb, *BY_PROJECT[verb]]
     given, rest = _parser().parse_known_args(_meant(arguments))
     assert (given.verb, rest) == (verb, [])
-    assert project_of(given, _context()) == "shop"
-    assert project_if_said(given, _context()) == "shop"
+    assert resolve_project(given, _context()) == "shop"
+    assert explicit_project(given, _context()) == "shop"
 
 
 def test_a_project_is_meant_only_if_something_says_so(
@@ -61,4 +61,4 @@ def test_a_project_is_meant_only_if_something_says_so(
     monkeypatch.chdir(folder)
     for arguments, project in (([], ""), (["--profile", "x"], ""), (["-p", "other"], "other")):
         given, _ = _parser().parse_known_args(["ps", *arguments])
-        assert project_if_said(given, _context()) == project
+        assert explicit_project(given, _context()) == project

@@ -21,4 +21,4 @@ async def test_a_volume_may_be_on_a_node_that_was_not_asked():
 
     client = SimpleNamespace(list_nodes=list_nodes)
     with pytest.raises(Unavailable, match="did not respond: n1"):
-        await volume._found(client, None, ["shop/pgdata"], ())
+        await volume._find_volumes(client, None, ["shop/pgdata"], ())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.cli.storage.asking import Found
+from dray.cli.storage.inventory import StorageInventory
 from dray.cli.storage.removals import compare_volumes
 from dray.views import StorageAnswer, StoredVolume
 
@@ -15,8 +15,8 @@ def _storage(**projects: str) -> StorageAnswer:
 def test_only_volumes_that_are_gone_are_counted() -> None:
     """Not one that is shared, one that a user made, or one that never existed."""
     kept = {"shared": "shop", "manual": "", "other": "bank"}
-    before = Found({"n1": _storage(data="shop", **kept), "n2": _storage(data="shop")})
-    after = Found({"n1": _storage(**kept), "n2": _storage()})
+    before = StorageInventory({"n1": _storage(data="shop", **kept), "n2": _storage(data="shop")})
+    after = StorageInventory({"n1": _storage(**kept), "n2": _storage()})
     count, notes = compare_volumes("shop", ("data", "manual", "unused"), before, after)
     assert count == 1
     assert [note.partition(":")[0] for note in notes] == [
@@ -27,6 +27,9 @@ def test_only_volumes_that_are_gone_are_counted() -> None:
 
 def test_a_node_that_does_not_respond_is_named() -> None:
     """Its volumes are not counted."""
-    before, after = Found({"n1": _storage(data="shop")}), Found({}, ("n1 is skipped",))
+    before, after = (
+        StorageInventory({"n1": _storage(data="shop")}),
+        StorageInventory({}, ("n1 is skipped",)),
+    )
     notes = ["not all volumes were checked: n1 is skipped"]
     assert compare_volumes("shop", ("data",), before, after) == (0, notes)

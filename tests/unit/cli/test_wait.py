@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.screen.progress import fitting, standing_parts
+from dray.cli.screen.progress import fit_to_screen, progress_columns
 from dray.cli.wait.converged import Outcome, Progress
 from dray.model import (
     Canary,
@@ -92,7 +92,7 @@ def test_the_block_has_the_requests_of_each_revision() -> None:
     progress = Progress({"web": 2})
     (line,) = progress.fold([ObjectChange(service=by_degrees(status))])
     assert "failed" not in line
-    (standing,) = progress.standings()
+    (standing,) = progress.service_progress()
     assert "failed requests: 3 of 50 with revision 2, 1 of 950 with revision 1" in standing.text
 
 
@@ -189,10 +189,10 @@ def test_how_each_service_stands() -> None:
     assert progress.fold([ObjectChange(service=blocked)]) == [
         "web: 1 starting of 1; no node has a GPU"
     ]
-    unknown, web = progress.standings()
+    unknown, web = progress.service_progress()
     assert (unknown.service, unknown.done, unknown.text) == ("db", 0, "waits")
     assert (web.done, web.desired, web.problems) == (0, 1, ("no node has a GPU",))
-    assert standing_parts(web, NOW_S) == (
+    assert progress_columns(web, NOW_S) == (
         "web",
         "░" * 10,
         "0/1",
@@ -236,7 +236,7 @@ def test_a_pull_is_told_once_and_moves_on_a_terminal() -> None:
     drawn: list[str] = []
     for problems in [*((f"pulling {pull}",) for pull in pulls), ()]:
         lines += progress.fold([ObjectChange(service=a_service_view(problems=problems))])
-        [web] = progress.standings()
+        [web] = progress.service_progress()
         drawn += web.problems
     assert lines == ["web: 1 starting of 1; pulling nginx:1.29", "web: 1 starting of 1"]
     assert drawn == [f"pulling {pull}" for pull in pulls]
@@ -247,10 +247,10 @@ def test_time_that_is_waited_for_is_told() -> None:
     progress = Progress({"web": 1})
     watched = replace(a_service_view(), watched_until_unix_s=NOW_S + 2.3)
     assert progress.fold([ObjectChange(service=watched)]) == ["web: 1 starting, watched for 5 s"]
-    [web] = progress.standings()
+    [web] = progress.service_progress()
     assert web.outcome is Outcome.PENDING
-    assert standing_parts(web, NOW_S)[-1] == "1 starting, watched for 5 s: 3 s left"
-    assert standing_parts(web, NOW_S + 3)[-1] == "1 starting, watched for 5 s"
+    assert progress_columns(web, NOW_S)[-1] == "1 starting, watched for 5 s: 3 s left"
+    assert progress_columns(web, NOW_S + 3)[-1] == "1 starting, watched for 5 s"
 
 
 def test_what_is_wrong_beside_a_service_that_is_so_is_told() -> None:
@@ -270,7 +270,7 @@ def test_an_update_is_told_by_what_is_updated() -> None:
     progress = Progress({"web": 2})
     lines = progress.fold([ObjectChange(service=replace(service, rollout=rollout, desired=4))])
     assert lines == ["web: 2 of 4 updated, 1 running"]
-    (standing,) = progress.standings()
+    (standing,) = progress.service_progress()
     assert (standing.done, standing.desired) == (2, 4)
 
 
@@ -293,10 +293,10 @@ def test_what_is_done_makes_room_on_a_small_terminal() -> None:
     done = [ObjectChange(service=a_service_view(name, is_converged=True)) for name in names]
     reason = "its health check failed: " + "connection refused " * 9
     progress.fold([*done, ObjectChange(service=a_service_view(problems=(reason,)))])
-    rows, left_out = fitting(progress.standings(), 80, rows_max=6, note_lines_max=2)
+    rows, left_out = fit_to_screen(progress.service_progress(), 80, rows_max=6, note_lines_max=2)
     assert [each.service for each, _ in rows] == ["s0", "s1", "s2", "web"]
     assert left_out == 6
     assert [len(lines) for _, lines in rows] == [0, 0, 0, 2]
     assert all(len(line) < 80 for _, lines in rows for line in lines)
-    rows, left_out = fitting(progress.standings(), 80, rows_max=1, note_lines_max=2)
+    rows, left_out = fit_to_screen(progress.service_progress(), 80, rows_max=1, note_lines_max=2)
     assert ([each.service for each, _ in rows], left_out) == (["web"], 9)

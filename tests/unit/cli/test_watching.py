@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
-from dray.cli.watching.containers import Containers, _split_removals
-from dray.cli.watching.core import Rule, Work, rules_of, work_for
+from dray.cli.watching.containers import ContainerSync, _split_removals
+from dray.cli.watching.core import WatchActions, WatchRule, parse_watch_rules, plan_actions
 from dray.errors import Unavailable
 from dray.views import SlotState, TaskTarget
 from tests.builders import a_slot, task_id
 
 IGNORED = ("node_modules/", "**/*.log", "!keep.log")
-SOURCE = Rule("web", "/shop/src", "sync", "/app/src", IGNORED)
+SOURCE = WatchRule("web", "/shop/src", "sync", "/app/src", IGNORED)
 
 
 @pytest.mark.parametrize(
@@ -36,7 +36,7 @@ def test_patterns_are_those_of_dockerignore(path: str, *, is_taken: bool) -> Non
 
 def test_only_what_is_included_counts() -> None:
     """Also in folders below."""
-    rule = Rule("web", "/shop", "sync", "/app", include=("src/**/*.p[yx]",))
+    rule = WatchRule("web", "/shop", "sync", "/app", include=("src/**/*.p[yx]",))
     assert rule.takes("/shop/src/a/b.py")
     assert not rule.takes("/shop/src/a/b.js")
 
@@ -45,15 +45,17 @@ def test_changes_become_work() -> None:
     """Of each service; files keep their places below the target."""
     rules = (
         SOURCE,
-        Rule("web", "/shop/package.json", "rebuild"),
-        Rule("proxy", "/shop/nginx.conf", "sync+restart", "/etc/nginx.conf"),
-        Rule("proxy", "/shop/certs", "sync+exec", "/certs", command=("nginx", "-s", "reload")),
+        WatchRule("web", "/shop/package.json", "rebuild"),
+        WatchRule("proxy", "/shop/nginx.conf", "sync+restart", "/etc/nginx.conf"),
+        WatchRule("proxy", "/shop/certs", "sync+exec", "/certs", command=("nginx", "-s", "reload")),
     )
-    assert work_for({"/shop/src/a/b.py": True, "/shop/src/old.py": False}, rules) == {
-        "web": Work(copies={"/app/src/a/b.py": "/shop/src/a/b.py"}, removals={"/app/src/old.py"})
+    assert plan_actions({"/shop/src/a/b.py": True, "/shop/src/old.py": False}, rules) == {
+        "web": WatchActions(
+            copies={"/app/src/a/b.py": "/shop/src/a/b.py"}, removals={"/app/src/old.py"}
+        )
     }
     changes = dict.fromkeys(("/shop/package.json", "/shop/nginx.conf", "/shop/certs/k"), True)
-    found = work_for(changes, rules)
+    found = plan_actions(changes, rules)
     assert found["web"].is_built
     assert found["proxy"].is_deployed
     assert found["proxy"].copies == {"/certs/k": "/shop/certs/k"}
@@ -62,12 +64,12 @@ def test_changes_become_work() -> None:
 
 def test_a_volume_is_never_removed_from_a_container() -> None:
     """Nor all that was copied, when the watched folder is away: a branch may lack it."""
-    rules = (Rule("web", "/shop", "sync", "/app", mounts=("/app/public/uploads",)),)
+    rules = (WatchRule("web", "/shop", "sync", "/app", mounts=("/app/public/uploads",)),)
     gone = dict.fromkeys(
         ("/shop", "/shop/public", "/shop/public/uploads", "/shop/public/uploads/a", "/shop/b"),
         False,
     )
-    assert work_for(gone, rules)["web"].removals == {"/app/public/uploads/a", "/app/b"}
+    assert plan_actions(gone, rules)["web"].removals == {"/app/public/uploads/a", "/app/b"}
 
 
 def test_rules_come_from_the_file() -> None:
@@ -75,9 +77,9 @@ def test_rules_come_from_the_file() -> None:
     watch = [{"path": "/shop/src", "action": "sync", "target": "/app", "initial_sync": True}]
     web = {"develop": {"watch": watch}, "volumes": [{"type": "volume", "target": "/data"}]}
     config = {"services": {"web": web, "db": {"image": "a"}}}
-    rule = Rule("web", "/shop/src", "sync", "/app", is_first=True, mounts=("/data",))
-    assert rules_of(config) == (rule,)
-    assert rules_of(config, ["db"]) == ()
+    rule = WatchRule("web", "/shop/src", "sync", "/app", is_first=True, mounts=("/data",))
+    assert parse_watch_rules(config) == (rule,)
+    assert parse_watch_rules(config, ["db"]) == ()
 
 
 class Copying:
@@ -106,8 +108,8 @@ async def test_a_container_gets_what_it_has_missed() -> None:
     """With the next look, and is told about once; then only changes."""
     client: Any = Copying()
     said: list[str] = []
-    work = {"web": Work(copies={"/app/page": __file__})}
-    containers = Containers("shop", said.append)
+    work = {"web": WatchActions(copies={"/app/page": __file__})}
+    containers = ContainerSync("shop", said.append)
     for is_there, news in ((True, work), (False, work), (False, {}), (True, {}), (True, {})):
         client.is_there = is_there
         containers.take(news)
@@ -119,6 +121,6 @@ async def test_a_container_gets_what_it_has_missed() -> None:
 
 def test_what_changed_its_kind_is_removed_before_the_copy() -> None:
     """A directory became a file and a file a directory; other removals follow the copy."""
-    work = Work(copies={"/app/a": "a", "/app/b/new": "new", "/app/c": "c"})
+    work = WatchActions(copies={"/app/a": "a", "/app/b/new": "new", "/app/c": "c"})
     work.removals = {"/app/a/old", "/app/b", "/app/d"}
     assert _split_removals(work) == ({"/app/a", "/app/b"}, {"/app/a/old", "/app/d"})

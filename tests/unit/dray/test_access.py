@@ -7,12 +7,12 @@ import pytest
 
 from dray.access.authority import (
     Authority,
-    anchor,
     certificate_request,
     key_pem,
     new_key,
-    signed_by,
+    trust_anchor,
     valid_until_unix_s,
+    verify_issuer,
 )
 from dray.access.identity import SERVER_NAME, Identity, IdentityKind
 from dray.access.token import Token, token_id_of
@@ -37,13 +37,13 @@ def test_a_certificate_says_who_signed_it_and_for_whom():
     """The signer is found by the signature, not by a name."""
     ours, other = Authority.new(NOW_S), Authority.new(NOW_S)
     pem = ours.sign(certificate_request(new_key()), EVE, NOW_S, valid_s=60.0)
-    found = signed_by(pem, [other.pem, ours.pem])
+    found = verify_issuer(pem, [other.pem, ours.pem])
     assert found is not None
     assert (found.authority, found.identity, found.common_name) == (1, EVE, "eve")
     assert found.made_unix_s == pytest.approx(NOW_S, abs=1.0)
     assert valid_until_unix_s(pem) == pytest.approx(NOW_S + 60.0, abs=1.0)
-    assert signed_by(pem, [other.pem]) is None
-    assert signed_by(b"nonsense", [ours.pem]) is None
+    assert verify_issuer(pem, [other.pem]) is None
+    assert verify_issuer(b"nonsense", [ours.pem]) is None
     assert Authority.from_pem(ours.pem, key_pem(ours.key)).pem == ours.pem
     with pytest.raises(InvalidRequest):
         Authority.from_pem(ours.pem, key_pem(other.key))
@@ -138,7 +138,7 @@ async def test_who_gets_through(authority, eve):
         assert await ask(address, token.tls(NOW_S)) is None  # the server does not know it yet
         trusted.append(own.pem)
         pem = await ask(address, token.tls(NOW_S))
-        found = signed_by(pem, trusted)
+        found = verify_issuer(pem, trusted)
         assert found is not None
         assert found.authority == 1
         token_id = token_id_of(own.key.public_key())
@@ -154,5 +154,5 @@ def test_an_anchor_stands_for_the_authority():
     """What a token makes of the public key stands for the authority."""
     authority = Authority.new(NOW_S)
     pem = authority.certify(new_key().public_key(), EVE, NOW_S)
-    found = signed_by(pem, [anchor(authority.key.public_key(), NOW_S)])
+    found = verify_issuer(pem, [trust_anchor(authority.key.public_key(), NOW_S)])
     assert found is not None

@@ -9,7 +9,7 @@ import pytest
 
 from dray.node.doctor import Examination, report, shell_command
 from dray.node.network.core.plan import Plan, Step, StepKind, plan
-from dray.node.network.core.table.ruleset import SKELETON_CHAINS
+from dray.node.network.core.table.ruleset import BASE_CHAINS
 from dray.node.network.doctor.connectivity import Connectivity
 from tests.unit.node.network.test_plan import (
     CONFIG,
@@ -20,7 +20,7 @@ from tests.unit.node.network.test_plan import (
 )
 
 PEERS = frozenset({"192.0.2.2", "192.0.2.3"})
-WELL = Examination(CONFIG, RIGHT, Plan(), SKELETON_CHAINS | {"vip_pick_1"}, PEERS)
+WELL = Examination(CONFIG, RIGHT, Plan(), BASE_CHAINS | {"vip_pick_1"}, PEERS)
 
 
 def said(done: Examination) -> tuple[int, list[str]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from prometheus_client import CollectorRegistry, generate_latest
 
 from dray.model import NodeCondition, ServiceKey, StoreRevision
-from dray.scheduler.exposition import Exposition
+from dray.scheduler.exposition import MetricsCollector
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.store.interface import StoreMember, StoreStatus
 from dray.views import ServiceScaling
@@ -14,7 +14,7 @@ from dray.views import ServiceScaling
 def told(metrics: Metrics) -> dict[str, float]:
     """Return the samples as Prometheus reads them."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(Exposition(metrics, 5.0))
+    registry.register(MetricsCollector(metrics, 5.0))
     lines = generate_latest(registry).decode().splitlines()
     pairs = (line.rpartition(" ") for line in lines if not line.startswith("#"))
     return {name: float(value) for name, _, value in pairs}

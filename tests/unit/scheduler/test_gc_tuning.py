@@ -5,8 +5,8 @@ from __future__ import annotations
 import gc
 
 from dray.scheduler.gc_tuning import (
-    COLLECT_AFTER,
-    LONG_S,
+    GC_THRESHOLDS,
+    SLOW_COLLECTION_S,
     tune_gc,
     unfreeze_all,
 )
@@ -28,11 +28,11 @@ def test_what_stays_is_put_aside_after_a_long_look() -> None:
 
     end = tune_gc(clock)
     try:
-        assert gc.get_threshold() == COLLECT_AFTER
+        assert gc.get_threshold() == GC_THRESHOLDS
         gc.collect()
         assert gc.get_freeze_count() == 0
         ring = _Ring()
-        step_s = LONG_S
+        step_s = SLOW_COLLECTION_S
         gc.collect()
         assert gc.get_freeze_count() > 0
         del ring

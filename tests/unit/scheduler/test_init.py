@@ -10,8 +10,14 @@ from dray.clock import ManualClock
 from dray.errors import AlreadyExists, FailedPrecondition, InvalidRequest
 from dray.model import Assignment, ClusterRecord, Epoch, JobRun, ServiceRecord, StoreRevision
 from dray.names import NodeId
-from dray.scheduler.init import Ranges, check_is_one, make_cluster, new_cluster, raise_generation
-from dray.scheduler.planning.jobs.runs import run_of
+from dray.scheduler.init import (
+    Ranges,
+    check_single_etcd_cluster,
+    make_cluster,
+    new_cluster,
+    raise_generation,
+)
+from dray.scheduler.planning.jobs.runs import build_run_service
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import CLUSTER, KEYRING, assignment_key, service_key
 from dray.scheduler.store.core.records import KeyringRecord
@@ -113,7 +119,7 @@ async def test_a_run_under_way_at_the_backup_does_not_run_again() -> None:
     """Its tasks are taken from nodes that ended them long ago; other services keep theirs."""
     store = a_store()
     await make_cluster(store, *made())
-    run = run_of(a_record(a_service("dump")), JobRun("dump", 7, 60.0), 61.0)
+    run = build_run_service(a_record(a_service("dump")), JobRun("dump", 7, 60.0), 61.0)
     slots = (a_slot(1, run.spec.name), a_slot(1, "web"))
     tasks = tuple(a_task(number, slot) for number, slot in enumerate(slots, 1))
     given = Assignment(CLUSTER_ID, NodeId(an_id(1)), Epoch(1, 4), StoreRevision(0), tasks)
@@ -164,7 +170,7 @@ def test_limits_follow_from_the_ranges() -> None:
 async def test_servers_that_do_not_know_of_each_other_are_refused() -> None:
     """Each began alone; nothing stays of what was written to find out."""
     store, other = a_store(), a_store()
-    await check_is_one(store, {"n1": store, "n2": store})
+    await check_single_etcd_cluster(store, {"n1": store, "n2": store})
     with pytest.raises(FailedPrecondition, match="missing on n2"):
-        await check_is_one(store, {"n1": store, "n2": other})
+        await check_single_etcd_cluster(store, {"n1": store, "n2": other})
     assert (await store.list("/")).items == ()

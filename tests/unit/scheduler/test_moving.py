@@ -20,10 +20,10 @@ from dray.model import (
     StoreRevision,
 )
 from dray.names import ClusterId
-from dray.scheduler import moving
+from dray.scheduler import etcd_migration
 from dray.scheduler.api.core.sealing import KEY_BYTES, NO_SEALER, Sealer
+from dray.scheduler.etcd_migration import Stores, Target, migrate_between_stores
 from dray.scheduler.init import Ranges, make_cluster, new_cluster
-from dray.scheduler.moving import Stores, Target, move_in
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import (
     AUTHORITY,
@@ -114,7 +114,9 @@ class World:
         await self.fill()
         running = asyncio.create_task(self.scheduler())
         stores = Stores(self.old, self.opener, self.new, self.sealer)
-        moved = asyncio.create_task(move_in(stores, a_target(self.clock), self.clock))
+        moved = asyncio.create_task(
+            migrate_between_stores(stores, a_target(self.clock), self.clock)
+        )
         while not moved.done():
             await self.clock.advance(1.0)
         running.cancel()
@@ -163,7 +165,7 @@ async def test_nodes_are_told_before_and_let_in_afterwards():
 
 async def test_schedulers_of_an_older_release_stop_nothing(monkeypatch):
     """They tell nobody, so the cluster is not closed."""
-    monkeypatch.setattr(moving, "TOLD_WITHIN_S", 3.0)
+    monkeypatch.setattr(etcd_migration, "ANNOUNCE_TIMEOUT_S", 3.0)
     world = World(obeys=False)
     with pytest.raises(FailedPrecondition, match="upgrade"):
         await world.move()
@@ -193,7 +195,7 @@ async def test_after_a_failure_the_cluster_goes_on_where_it_was(monkeypatch):
     monkeypatch.undo()
     stores = Stores(world.old, NO_SEALER, world.new, world.sealer)
     running = asyncio.create_task(world.scheduler())
-    again = asyncio.create_task(move_in(stores, a_target(world.clock), world.clock))
+    again = asyncio.create_task(migrate_between_stores(stores, a_target(world.clock), world.clock))
     while not again.done():
         await world.clock.advance(1.0)
     running.cancel()

@@ -14,11 +14,11 @@ from dray.views import Node
 
 __all__ = [
     "API_VERSION",
-    "NO_ENGINE",
+    "VERSION_WITHOUT_ENGINE",
+    "add_dray_component",
     "swarm_info",
     "swarm_inspect",
     "unreachable_info",
-    "version_beside",
 ]
 
 API_VERSION: Final = "1.52"
@@ -26,7 +26,7 @@ API_VERSION: Final = "1.52"
 
 _JOIN_HINT: Final = "none: run `dray token` on a machine of the cluster, for `dray join`"
 
-NO_ENGINE: Final[Json] = {
+VERSION_WITHOUT_ENGINE: Final[Json] = {
     "Platform": {"Name": "dray"},
     "Version": __version__,
     "ApiVersion": API_VERSION,
@@ -37,7 +37,7 @@ NO_ENGINE: Final[Json] = {
 """The `/version` response when no Docker Engine responds."""
 
 
-def version_beside(engine: Json) -> Json:
+def add_dray_component(engine: Json) -> Json:
     """Return an engine's `/version` response with dray added to its components."""
     component = {"Name": "dray", "Version": __version__, "Details": {}}
     return engine | {"Components": [*(engine.get("Components") or []), component]}

@@ -22,11 +22,11 @@ from dray.names import NodeId
 from dray.views import GetStatusResponse, Node, Project
 
 __all__ = [
-    "NODE_NETWORKS",
-    "PROCESSORS",
+    "IMAGE_ARCHITECTURES",
+    "PREDEFINED_NETWORKS",
     "StoredProject",
-    "config_place",
     "configs",
+    "locate_config",
     "manager_ids",
     "network_resource",
     "networks",
@@ -44,16 +44,16 @@ _STATES: Final = {
     NodeCondition.DOWN: "down",
     NodeCondition.UNKNOWN: "unknown",
 }
-PROCESSORS: Final = {"x86_64": "amd64", "aarch64": "arm64", "i686": "386"}
+IMAGE_ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64", "i686": "386"}
 """Maps the architecture names that engines report to those that images use."""
 
-NODE_NETWORKS: Final[Mapping[str, Json]] = {
+PREDEFINED_NETWORKS: Final[Mapping[str, Json]] = {
     name: {"Name": name, "Id": name, "Scope": "swarm", "Driver": driver}
     for name, driver in (("host", "host"), ("none", "null"))
 }
 """The networks that exist on every node, which services name like cluster networks."""
 
-_ENGINE_ARCHITECTURES: Final = {image: engine for engine, image in PROCESSORS.items()}
+_ENGINE_ARCHITECTURES: Final = {image: engine for engine, image in IMAGE_ARCHITECTURES.items()}
 _NANOS_PER_MILLICPU: Final = 1_000_000
 _SecretOrConfig: TypeAlias = ConfigSpec | SecretSpec
 
@@ -254,7 +254,7 @@ def configs(projects: Iterable[StoredProject]) -> list[Entry]:
     ]
 
 
-def config_place(projects: Iterable[StoredProject], name: str) -> tuple[str, str]:
+def locate_config(projects: Iterable[StoredProject], name: str) -> tuple[str, str]:
     """Return the project that has made a config, and its key there; `configs` has listed it."""
     return next(
         (stored.spec.name, config.key)

@@ -18,7 +18,7 @@ from dray.model import (
     Security,
 )
 
-__all__ = ["CONTAINER", "capability", "config_target", "constrained", "secret_target"]
+__all__ = ["CONTAINER_FIELDS", "api_capabilities", "capability", "config_target", "secret_target"]
 
 _SECRETS_DIRECTORY: Final = "/run/secrets/"
 _RECURSIVE: Final = {
@@ -219,12 +219,12 @@ def capability(name: str) -> str:
     return name if name == "ALL" or name.startswith("CAP_") else f"CAP_{name}"
 
 
-def constrained(names: Iterable[str]) -> list[str]:
+def api_capabilities(names: Iterable[str]) -> list[str]:
     """Return capabilities as the API writes them."""
     return sorted(map(capability, names))
 
 
-CONTAINER: Final[Mapping[str, _FieldGetter]] = {
+CONTAINER_FIELDS: Final[Mapping[str, _FieldGetter]] = {
     "Image": lambda spec, _: spec.image.reference,
     "Labels": lambda spec, names: stack_labels(names.project, spec.labels),
     "Command": lambda spec, _: list(spec.entrypoint or ()),
@@ -249,8 +249,8 @@ CONTAINER: Final[Mapping[str, _FieldGetter]] = {
     "Configs": _configs,
     "Isolation": lambda spec, _: spec.isolation or "default",
     "Sysctls": lambda spec, _: dict(spec.security.sysctls),
-    "CapabilityAdd": lambda spec, _: constrained(spec.security.cap_add),
-    "CapabilityDrop": lambda spec, _: constrained(spec.security.cap_drop),
+    "CapabilityAdd": lambda spec, _: api_capabilities(spec.security.cap_add),
+    "CapabilityDrop": lambda spec, _: api_capabilities(spec.security.cap_drop),
     "Ulimits": lambda spec, _: [
         {"Name": ulimit.name, "Soft": ulimit.soft, "Hard": ulimit.hard}
         for ulimit in spec.limits.ulimits

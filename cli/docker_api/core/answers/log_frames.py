@@ -10,7 +10,7 @@ from urllib.parse import quote_plus
 
 from dray.views import LogLine, LogStream
 
-__all__ = ["SYSTEM_ERROR", "LogFormat", "frame", "log_line", "standard_output"]
+__all__ = ["SYSTEM_ERROR", "LogFormat", "extract_stdout", "frame", "log_line"]
 
 SYSTEM_ERROR: Final = 3
 """The stream type of frames that report an error; clients fail when they get one."""
@@ -75,7 +75,7 @@ def frame(number: int, content: bytes) -> bytes:
     return bytes((number, 0, 0, 0)) + len(content).to_bytes(4, "big") + content
 
 
-def standard_output(stream: bytes) -> bytes:
+def extract_stdout(stream: bytes) -> bytes:
     """Return the concatenated stdout frames of a multiplexed stream."""
     output, offset = bytearray(), 0
     while offset < len(stream):

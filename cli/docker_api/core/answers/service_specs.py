@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
-from dray.cli.docker_api.core.answers.containers import CONTAINER
+from dray.cli.docker_api.core.answers.containers import CONTAINER_FIELDS
 from dray.cli.docker_api.core.names import (
     IMAGE_LABEL,
     NO_STACK,
@@ -13,7 +13,7 @@ from dray.cli.docker_api.core.names import (
     service_name,
     stack_labels,
 )
-from dray.cli.docker_api.core.spelling import SPELLING_LABEL, as_sent
+from dray.cli.docker_api.core.spelling import SPELLING_LABEL, restore_spelling
 from dray.cli.docker_api.core.values import Json, nanos, object_id
 from dray.model import (
     JOB_KINDS,
@@ -26,7 +26,7 @@ from dray.model import (
     UpdatePolicy,
 )
 
-__all__ = ["SERVICE", "endpoint_ports", "service_spec"]
+__all__ = ["SERVICE_FIELDS", "endpoint_ports", "service_spec"]
 
 _FieldGetter: TypeAlias = Callable[[ServiceSpec, ProjectNames], Any]
 _CONDITIONS: Final = {
@@ -188,13 +188,13 @@ def _endpoint(spec: ServiceSpec, _: ProjectNames) -> Json:
 
 
 def _container_getter(name: str) -> _FieldGetter:
-    return lambda spec, names: CONTAINER[name](spec.task.container, names)
+    return lambda spec, names: CONTAINER_FIELDS[name](spec.task.container, names)
 
 
-SERVICE: Final[Mapping[str, _FieldGetter]] = {
+SERVICE_FIELDS: Final[Mapping[str, _FieldGetter]] = {
     "Name": lambda spec, names: service_name(names.project, spec.name),
     "Labels": _labels,
-    **{f"TaskTemplate.ContainerSpec.{name}": _container_getter(name) for name in CONTAINER},
+    **{f"TaskTemplate.ContainerSpec.{name}": _container_getter(name) for name in CONTAINER_FIELDS},
     "TaskTemplate.Resources": _resources,
     "TaskTemplate.RestartPolicy": _restart_policy,
     "TaskTemplate.Placement": _placement,
@@ -217,7 +217,7 @@ _ALWAYS_PRESENT: Final = frozenset(
 def service_spec(spec: ServiceSpec, names: ProjectNames, *, with_defaults: bool = False) -> Json:
     """Return a service's `ServiceSpec`; services of a stack always include the defaults."""
     api_spec: Json = {}
-    for path, read in SERVICE.items():
+    for path, read in SERVICE_FIELDS.items():
         value = read(spec, names)
         if value or path in _ALWAYS_PRESENT:
             *parents, last = path.split(".")
@@ -227,7 +227,7 @@ def service_spec(spec: ServiceSpec, names: ProjectNames, *, with_defaults: bool 
             container[last] = value
     if names.project != NO_STACK:
         return api_spec
-    return as_sent(
+    return restore_spelling(
         api_spec, api_spec["Labels"].pop(SPELLING_LABEL, ""), with_defaults=with_defaults
     )
 

@@ -10,7 +10,7 @@ from dray.cli.docker_api.core.names import service_id, service_name
 from dray.cli.docker_api.core.values import Json
 from dray.model import Event, EventKind
 
-__all__ = ["event_message", "is_engine_wanted", "is_swarm_wanted", "is_wanted"]
+__all__ = ["event_message", "matches_filters", "wants_engine_events", "wants_swarm_events"]
 
 _TYPES: Final = {EventKind.SERVICE: "service", EventKind.NODE: "node"}
 _ACTIONS: Final = {
@@ -50,7 +50,7 @@ def event_message(event: Event, node_ids: Mapping[str, str]) -> Json | None:
     }
 
 
-def is_wanted(message: Json, filters: Filters) -> bool:
+def matches_filters(message: Json, filters: Filters) -> bool:
     """Return whether filters let an event through."""
     kind, actor = message["Type"], message["Actor"]
     exact = {"type": kind, "scope": "swarm", "event": message["Action"]}
@@ -69,13 +69,13 @@ def is_wanted(message: Json, filters: Filters) -> bool:
     return True
 
 
-def is_swarm_wanted(filters: Filters) -> bool:
+def wants_swarm_events(filters: Filters) -> bool:
     """Return whether the filters can match a cluster event."""
     types = filters.get("type", _SWARM_ONLY)
     return "swarm" in filters.get("scope", ("swarm",)) and bool(types & _SWARM_ONLY)
 
 
-def is_engine_wanted(filters: Filters) -> bool:
+def wants_engine_events(filters: Filters) -> bool:
     """Return whether the filters can match an event of the local engine."""
     types = filters.get("type")
     is_other = types is None or bool(types - _SWARM_ONLY)

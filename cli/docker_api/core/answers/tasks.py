@@ -30,7 +30,7 @@ from dray.model import (
 )
 from dray.views import SlotState, Task
 
-__all__ = ["TaskContext", "task_entry", "task_id", "with_last_resort"]
+__all__ = ["TaskContext", "task_entry", "task_id", "with_unreachable_fallback"]
 
 _STATES: Final = {
     AttemptState.PENDING: "accepted",
@@ -85,7 +85,7 @@ class TaskContext:
         return (old.task, old.ports) == (new.task, new.ports)
 
 
-def with_last_resort(tasks: Sequence[Task]) -> list[Task]:
+def with_unreachable_fallback(tasks: Sequence[Task]) -> list[Task]:
     """Report tasks on unreachable nodes as running if their service has no other running task.
 
     Traefik and similar proxies balance over running tasks. dray's own DNS and virtual IPs use the

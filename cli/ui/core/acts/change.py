@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.storage.core import PlacedImage, PlacedVolume
-from dray.cli.ui.core.acts.chosen import services_of
+from dray.cli.ui.core.acts.selection import selected_services
 from dray.cli.ui.core.changes import (
     Remove,
     RemoveImages,
@@ -19,7 +19,7 @@ from dray.cli.ui.core.changes import (
     SetAvailability,
     Start,
 )
-from dray.cli.ui.core.effects import Effect, Plan, Run
+from dray.cli.ui.core.effects import Effect, PreviewChange, RunCommand
 from dray.cli.ui.core.pages import ListPage
 from dray.cli.ui.core.usage import service_key
 from dray.model import Availability, ServiceKey
@@ -30,24 +30,24 @@ if TYPE_CHECKING:
     from dray.cli.ui.core.session import Session
 
 __all__ = [
-    "availability",
+    "availability_handler",
     "backup_volume",
     "copy_files",
-    "dray",
+    "current_replicas",
+    "default_backup_name",
+    "default_copy_arguments",
     "label",
     "move_volume",
     "prune",
     "remove",
-    "replicas",
     "restart",
     "restore_volume",
     "revert",
+    "run_dray_command",
     "run_now",
     "scale",
     "start",
     "stop",
-    "volume_copy",
-    "volume_file",
 ]
 
 REPLICAS_MAX: Final = 1_000_000
@@ -55,7 +55,7 @@ REPLICAS_MAX: Final = 1_000_000
 
 def scale(session: Session, text: str) -> Effect | None:
     """Ask for another number of replicas of the chosen services."""
-    services = services_of(session)
+    services = selected_services(session)
     if not text.isdecimal() or int(text) > REPLICAS_MAX:
         session.tell(f"{text!r} is not a number of replicas", is_bad=True)
         return None
@@ -63,12 +63,12 @@ def scale(session: Session, text: str) -> Effect | None:
         session.tell("Mark services of one project only", is_bad=True)
         return None
     names = tuple(service.service for service in services)
-    return Plan(Scale(services[0].project, names, int(text)))
+    return PreviewChange(Scale(services[0].project, names, int(text)))
 
 
-def replicas(session: Session) -> str:
+def current_replicas(session: Session) -> str:
     """Return how many replicas the chosen service has."""
-    services = services_of(session)
+    services = selected_services(session)
     known = session.cluster.shown.services
     matches = [known.get(service_key(service.project, service.service)) for service in services]
     numbers = {service.record.spec.mode.replicas for service in matches if service}
@@ -81,11 +81,13 @@ def _services_handler(
     """Return a handler that applies a change to the chosen services of one project."""
 
     def act(session: Session, _: str) -> Effect | None:
-        services = services_of(session)
+        services = selected_services(session)
         if not services or len({service.project for service in services}) > 1:
             session.tell("Mark services of one project only", is_bad=True)
             return None
-        return Plan(make(services[0].project, tuple(service.service for service in services)))
+        return PreviewChange(
+            make(services[0].project, tuple(service.service for service in services))
+        )
 
     return act
 
@@ -96,8 +98,8 @@ start: Final = _services_handler(Start)
 
 def restart(session: Session, _: str) -> Effect | None:
     """Ask to replace the tasks of the chosen services."""
-    services = services_of(session)
-    return Plan(Restart(tuple(services))) if services else None
+    services = selected_services(session)
+    return PreviewChange(Restart(tuple(services))) if services else None
 
 
 def revert(session: Session, _: str) -> Effect | None:
@@ -107,7 +109,7 @@ def revert(session: Session, _: str) -> Effect | None:
     revision = place.revision or (int(selected.key) if selected else 0)
     if not revision:
         return None
-    return Plan(Revert(ServiceKey(place.project, place.service), revision))
+    return PreviewChange(Revert(ServiceKey(place.project, place.service), revision))
 
 
 def remove(session: Session, _: str) -> Effect | None:
@@ -118,40 +120,42 @@ def remove(session: Session, _: str) -> Effect | None:
         case []:
             return None
         case [Project() as project]:
-            return Plan(Remove(project.name))
+            return PreviewChange(Remove(project.name))
         case [Project(), *_]:
             session.tell("Select one project", is_bad=True)
             return None
         case [PlacedImage(), *_]:
-            return Plan(RemoveImages(tuple(placed.image.image_id for placed in chosen)))
+            return PreviewChange(RemoveImages(tuple(placed.image.image_id for placed in chosen)))
         case [PlacedVolume(), *_]:
-            return Plan(RemoveVolumes(tuple(chosen)))
+            return PreviewChange(RemoveVolumes(tuple(chosen)))
         case _:
             return _services_handler(Remove)(session, "")
 
 
 def prune(_session: Session, _: str) -> Effect:
     """Ask to remove all images that nothing needs."""
-    return Plan(RemoveImages())
+    return PreviewChange(RemoveImages())
 
 
 def run_now(session: Session, _: str) -> Effect | None:
     """Ask to run the selected job."""
-    services = services_of(session)
+    services = selected_services(session)
     if len(services) != 1:
         session.tell("Select one job", is_bad=True)
         return None
-    return Plan(RunJob(services[0]))
+    return PreviewChange(RunJob(services[0]))
 
 
-def availability(wanted: Availability) -> Callable[[Session, str], Effect | None]:
+def availability_handler(wanted: Availability) -> Callable[[Session, str], Effect | None]:
     """Return a handler that drains, pauses or activates the chosen nodes."""
 
     def act(session: Session, _: str) -> Effect | None:
         page = session.page
         chosen = page.chosen if isinstance(page, ListPage) else []
         return (
-            Plan(SetAvailability(tuple(entry.name for entry in chosen), wanted)) if chosen else None
+            PreviewChange(SetAvailability(tuple(entry.name for entry in chosen), wanted))
+            if chosen
+            else None
         )
 
     return act
@@ -179,7 +183,7 @@ def _volume_handler(
         except ValueError as error:
             session.tell(f"{text}: {error}", is_bad=True)
             return None
-        return Run(("volume", *arguments, "--node", chosen[0].value.node))
+        return RunCommand(("volume", *arguments, "--node", chosen[0].value.node))
 
     return act
 
@@ -197,28 +201,28 @@ def label(session: Session, text: str) -> Effect | None:
     if len(chosen) != 1:
         session.tell("Select one node", is_bad=True)
         return None
-    return Run(("node", "label", chosen[0].name, *text.split())) if text else None
+    return RunCommand(("node", "label", chosen[0].name, *text.split())) if text else None
 
 
-def volume_file(session: Session) -> str:
+def default_backup_name(session: Session) -> str:
     """Return a name for a backup of the selected volume."""
     page = session.page
     selected = page.selected if isinstance(page, ListPage) else None
     return f"{selected.name.replace('/', '-')}.tar" if selected else ""
 
 
-def volume_copy(session: Session) -> str:
+def default_copy_arguments(session: Session) -> str:
     """Return the default arguments for copying files out of the selected volume."""
     page = session.page
     selected = page.selected if isinstance(page, ListPage) else None
     return f"{selected.name}:/ ." if selected else ""
 
 
-def dray(session: Session, text: str) -> Effect | None:
+def run_dray_command(session: Session, text: str) -> Effect | None:
     """Run a command line of dray."""
     try:
         arguments = tuple(shlex.split(text))
     except ValueError as error:  # an unbalanced quotation mark
         session.tell(f"{text}: {error}", is_bad=True)
         return None
-    return Run(arguments) if arguments else None
+    return RunCommand(arguments) if arguments else None

@@ -10,7 +10,7 @@ from dray.compose.canonical.short_syntax import seccomp_file
 from dray.compose.project.containers.health import environment, healthcheck, hooks
 from dray.compose.project.containers.limits import devices, limits
 from dray.compose.project.containers.mounts import file_mounts, mounts
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     ContainerSpec,
     CredentialSpec,
@@ -61,13 +61,13 @@ def default_image(project: str, service: str) -> str:
     return f"{project}-{service}"
 
 
-def container(service: Place, project: str) -> ContainerSpec:
+def container(service: ConfigCursor, project: str) -> ContainerSpec:
     """Return the container of one service."""
     name = service.name
     return ContainerSpec(
         image=_convert_image(service, default_image(project, name)),
-        entrypoint=service.at("entrypoint").maybe_texts(),
-        command=service.at("command").maybe_texts(),
+        entrypoint=service.at("entrypoint").maybe_strings(),
+        command=service.at("command").maybe_strings(),
         environment=_service_environment(service),
         user=service.at("user").text(),
         group_add=service.at("group_add").texts(),
@@ -100,7 +100,7 @@ def container(service: Place, project: str) -> ContainerSpec:
     )
 
 
-def _service_environment(service: Place) -> tuple[EnvVar, ...]:
+def _service_environment(service: ConfigCursor) -> tuple[EnvVar, ...]:
     """Return the variables from `env_file`, overridden by `environment`."""
     service.at("env_file").mark()  # their content comes with the view
     from_files = service.sheet.view.environments.get(service.name, {})
@@ -110,7 +110,7 @@ def _service_environment(service: Place) -> tuple[EnvVar, ...]:
     return tuple(EnvVar(name, value) for name, value in sorted(values.items()))
 
 
-def _convert_image(service: Place, default: str) -> ImageOptions:
+def _convert_image(service: ConfigCursor, default: str) -> ImageOptions:
     policy, refresh_after_s = _pull_policy(service.at("pull_policy"))
     after = service.at("pull_refresh_after")
     if after.is_given:
@@ -123,7 +123,7 @@ def _convert_image(service: Place, default: str) -> ImageOptions:
     )
 
 
-def _pull_policy(place: Place) -> tuple[PullPolicy, float]:
+def _pull_policy(place: ConfigCursor) -> tuple[PullPolicy, float]:
     text = place.text()
     if (policy := _PULL_POLICIES.get(text)) is not None:
         return policy, 0.0
@@ -138,14 +138,14 @@ def _pull_policy(place: Place) -> tuple[PullPolicy, float]:
     return PullPolicy.MISSING, 0.0
 
 
-def _stop_signal(place: Place) -> str:
+def _stop_signal(place: ConfigCursor) -> str:
     text = place.text()
     if text and _SIGNAL.fullmatch(text) is None:
         place.fault(f"{text!r} is not a signal", "write it as SIGTERM or 15")
     return text
 
 
-def _extra_hosts(place: Place) -> tuple[tuple[str, str], ...]:
+def _extra_hosts(place: ConfigCursor) -> tuple[tuple[str, str], ...]:
     """Return (name, address) of `name=address`, `name:address` or a mapping."""
     if not isinstance(place.value, list):
         return tuple(
@@ -164,11 +164,11 @@ def _extra_hosts(place: Place) -> tuple[tuple[str, str], ...]:
     return tuple(pairs)
 
 
-def _convert_logging(place: Place) -> Logging:
+def _convert_logging(place: ConfigCursor) -> Logging:
     return Logging(place.at("driver").text(), place.at("options").pairs())
 
 
-def _convert_security(service: Place) -> Security:
+def _convert_security(service: ConfigCursor) -> Security:
     if not service.has_any(_SECURITY_KEYS):
         return Security()
     return Security(
@@ -190,12 +190,12 @@ def _convert_security(service: Place) -> Security:
     )
 
 
-def _security_options(place: Place) -> tuple[str, ...]:
+def _security_options(place: ConfigCursor) -> tuple[str, ...]:
     """Return the options; the engine takes the text of a seccomp profile, not its file."""
     return tuple(_inline_seccomp_profile(item) for item in place.items())
 
 
-def _inline_seccomp_profile(place: Place) -> str:
+def _inline_seccomp_profile(place: ConfigCursor) -> str:
     path = seccomp_file(place.text())
     if path is None:
         return place.text()
@@ -210,7 +210,7 @@ def _inline_seccomp_profile(place: Place) -> str:
         return ""
 
 
-def _credential_spec(place: Place) -> CredentialSpec | None:
+def _credential_spec(place: ConfigCursor) -> CredentialSpec | None:
     if not place.is_given:
         return None
     return CredentialSpec(

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.model import EnvVar, Healthcheck, HealthcheckKind, Hook
 
 __all__ = ["environment", "healthcheck", "hooks"]
 
 
-def healthcheck(place: Place) -> Healthcheck | None:
+def healthcheck(place: ConfigCursor) -> Healthcheck | None:
     """Return the health check of a service; None: the image's own."""
     if not place.is_given:
         return None
@@ -24,7 +24,7 @@ def healthcheck(place: Place) -> Healthcheck | None:
     )
 
 
-def _parse_test(place: Place) -> tuple[HealthcheckKind, tuple[str, ...]]:
+def _parse_test(place: ConfigCursor) -> tuple[HealthcheckKind, tuple[str, ...]]:
     test = place.at("test")
     words = test.texts()
     if isinstance(test.value, str):
@@ -49,20 +49,20 @@ def _parse_test(place: Place) -> tuple[HealthcheckKind, tuple[str, ...]]:
     return HealthcheckKind.INHERIT, ()
 
 
-def _parse_retries(place: Place) -> int | None:
-    retries = place.maybe_whole()
+def _parse_retries(place: ConfigCursor) -> int | None:
+    retries = place.maybe_integer()
     if retries is not None and retries < 0:
         place.fault(f"{retries} is not a number of retries")
         return None
     return retries
 
 
-def hooks(place: Place) -> tuple[Hook, ...]:
+def hooks(place: ConfigCursor) -> tuple[Hook, ...]:
     """Return the commands of `post_start` or `pre_stop`, in order."""
     return tuple(_convert_hook(item) for item in place.items())
 
 
-def _convert_hook(place: Place) -> Hook:
+def _convert_hook(place: ConfigCursor) -> Hook:
     command = place.at("command").texts()
     if not command:
         place.fault("has no command")
@@ -75,7 +75,7 @@ def _convert_hook(place: Place) -> Hook:
     )
 
 
-def environment(place: Place) -> tuple[EnvVar, ...]:
+def environment(place: ConfigCursor) -> tuple[EnvVar, ...]:
     """Return the variables of an `environment`; null removes one that the image sets."""
     if isinstance(place.value, list):
         pairs = (text.partition("=") for text in place.texts())

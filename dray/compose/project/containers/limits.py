@@ -5,7 +5,7 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Final
 
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     BlkioDeviceRate,
     BlkioLimits,
@@ -46,19 +46,19 @@ _GPU: Final = "gpu"
 _MICROSECONDS_PER_S: Final = 1_000_000
 
 
-def limits(service: Place) -> ResourceLimits:
+def limits(service: ConfigCursor) -> ResourceLimits:
     """Return a container's limits; `deploy.resources.limits` wins over the legacy keys."""
     newer = service.at("deploy", "resources", "limits")
     cpus = newer.at("cpus").maybe_cpus()
     memory = newer.at("memory").maybe_size()
-    pids = newer.at("pids").maybe_whole()
+    pids = newer.at("pids").maybe_integer()
     if not service.has_any(_LIMIT_KEYS):
         return ResourceLimits(
             cpu_millis=cpus or None, memory_bytes=memory or None, pids=pids or None
         )
     cpus_older = service.at("cpus").maybe_cpus()
     memory_older = service.at("mem_limit").maybe_size()
-    pids_older = service.at("pids_limit").maybe_whole()
+    pids_older = service.at("pids_limit").maybe_integer()
     return ResourceLimits(
         # Zero means no limit, as for Docker.
         cpu_millis=(cpus if cpus is not None else cpus_older) or None,
@@ -66,7 +66,7 @@ def limits(service: Place) -> ResourceLimits:
         pids=(pids if pids is not None else pids_older) or None,
         memory_swap_bytes=service.at("memswap_limit").maybe_size(),
         memory_swappiness=_bounded_integer(service.at("mem_swappiness"), 0, 100),
-        cpu_shares=service.at("cpu_shares").maybe_whole(),
+        cpu_shares=service.at("cpu_shares").maybe_integer(),
         cpu_period_us=_microseconds(service.at("cpu_period")),
         cpu_quota_us=_microseconds(service.at("cpu_quota")),
         cpu_rt_period_us=_microseconds(service.at("cpu_rt_period")),
@@ -81,26 +81,26 @@ def limits(service: Place) -> ResourceLimits:
     )
 
 
-def _bounded_integer(place: Place, low: int, high: int) -> int | None:
-    value = place.maybe_whole()
+def _bounded_integer(place: ConfigCursor, low: int, high: int) -> int | None:
+    value = place.maybe_integer()
     if value is not None and not low <= value <= high:
         place.fault(f"{value} is outside {low} to {high}")
         return None
     return value
 
 
-def _microseconds(place: Place) -> int | None:
+def _microseconds(place: ConfigCursor) -> int | None:
     """Return microseconds of a number, or of a duration such as `1400us`."""
     text = place.text()
     if not place.is_given:
         return None
     if text.lstrip("+-").isdecimal():
-        return place.maybe_whole()
+        return place.maybe_integer()
     duration_s = place.maybe_duration()
     return None if duration_s is None else int(Decimal(str(duration_s)) * _MICROSECONDS_PER_S)
 
 
-def _convert_ulimits(place: Place) -> tuple[Ulimit, ...]:
+def _convert_ulimits(place: ConfigCursor) -> tuple[Ulimit, ...]:
     result: list[Ulimit] = []
     for name, entry in place.entries():
         if isinstance(entry.value, dict):
@@ -113,7 +113,7 @@ def _convert_ulimits(place: Place) -> tuple[Ulimit, ...]:
     return tuple(result)
 
 
-def _convert_blkio(place: Place) -> BlkioLimits | None:
+def _convert_blkio(place: ConfigCursor) -> BlkioLimits | None:
     if not place.is_given:
         return None
     return BlkioLimits(
@@ -126,7 +126,7 @@ def _convert_blkio(place: Place) -> BlkioLimits | None:
     )
 
 
-def _convert_device_rates(place: Place, key: str) -> tuple[BlkioDeviceRate, ...]:
+def _convert_device_rates(place: ConfigCursor, key: str) -> tuple[BlkioDeviceRate, ...]:
     """Return rates by device; Docker Compose prints these keys with a capital letter."""
     result: list[BlkioDeviceRate] = []
     for item in place.items():
@@ -137,12 +137,12 @@ def _convert_device_rates(place: Place, key: str) -> tuple[BlkioDeviceRate, ...]
     return tuple(result)
 
 
-def devices(place: Place) -> tuple[DeviceMapping, ...]:
+def devices(place: ConfigCursor) -> tuple[DeviceMapping, ...]:
     """Return devices of the node inside the container."""
     return tuple(_convert_device(item) for item in place.items())
 
 
-def _convert_device(place: Place) -> DeviceMapping:
+def _convert_device(place: ConfigCursor) -> DeviceMapping:
     source = place.at("source").text()
     permissions = place.at("permissions").text() or "rwm"
     if set(permissions) - set("rwm"):
@@ -150,15 +150,15 @@ def _convert_device(place: Place) -> DeviceMapping:
     return DeviceMapping(source, place.at("target").text() or source, permissions)
 
 
-def reservations(service: Place) -> ResourceReservations:
+def reservations(service: ConfigCursor) -> ResourceReservations:
     """Return the reservations of one replica, without those from `x-dray`."""
     reserved = service.at("deploy", "resources", "reservations")
     if not reserved.is_given and not service.has_any(_RESERVING_KEYS):
-        pids_limit = service.at("deploy", "resources", "limits", "pids").maybe_whole()
+        pids_limit = service.at("deploy", "resources", "limits", "pids").maybe_integer()
         return ResourceReservations(pids=max(pids_limit or 0, 0))
     memory = reserved.at("memory").maybe_size()
     memory_older = service.at("mem_reservation").maybe_size()
-    pids = service.at("deploy", "resources", "limits", "pids").maybe_whole()
+    pids = service.at("deploy", "resources", "limits", "pids").maybe_integer()
     requests = [
         *(_device_request(item, is_gpu=True) for item in service.at("gpus").items()),
         *(_device_request(item) for item in reserved.at("devices").items()),
@@ -166,14 +166,14 @@ def reservations(service: Place) -> ResourceReservations:
     return ResourceReservations(
         cpu_millis=reserved.at("cpus").maybe_cpus() or 0,
         memory_bytes=(memory if memory is not None else memory_older) or 0,
-        pids=max(pids or service.at("pids_limit").maybe_whole() or 0, 0),
+        pids=max(pids or service.at("pids_limit").maybe_integer() or 0, 0),
         gpu=_gpu_request([request for request in requests if _GPU in request.capabilities]),
         generic=_generic_resources(reserved.at("generic_resources")),
         devices=tuple(requests),
     )
 
 
-def _device_request(place: Place, *, is_gpu: bool = False) -> DeviceRequest:
+def _device_request(place: ConfigCursor, *, is_gpu: bool = False) -> DeviceRequest:
     ids = place.at("device_ids").texts()
     capabilities = place.at("capabilities").texts()
     if is_gpu and _GPU not in capabilities:
@@ -192,9 +192,9 @@ def _device_request(place: Place, *, is_gpu: bool = False) -> DeviceRequest:
     )
 
 
-def _device_count(place: Place, *, has_ids: bool) -> int:
+def _device_count(place: ConfigCursor, *, has_ids: bool) -> int:
     """Return how many devices; -1 is all of them."""
-    count = -1 if place.text() == "all" else place.maybe_whole()
+    count = -1 if place.text() == "all" else place.maybe_integer()
     if has_ids:
         if count is not None and count > 0:
             place.fault("count and device_ids cannot be combined", "keep one of them")
@@ -213,7 +213,7 @@ def _gpu_request(requests: list[DeviceRequest]) -> GpuRequest | None:
     return GpuRequest(count=sum(counts)) if counts else None
 
 
-def _generic_resources(place: Place) -> tuple[GenericResource, ...]:
+def _generic_resources(place: ConfigCursor) -> tuple[GenericResource, ...]:
     result: dict[str, int] = {}
     for item in place.items():
         spec = item.at("discrete_resource_spec")

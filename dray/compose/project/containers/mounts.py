@@ -5,7 +5,7 @@ from __future__ import annotations
 import posixpath
 from typing import Final
 
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     BindOptions,
     FileMount,
@@ -22,7 +22,7 @@ _OPTION_KEYS: Final = ("bind", "volume", "tmpfs", "image")
 _FILE_MODE_MAX: Final = 0o7777
 
 
-def mounts(service: Place) -> tuple[Mount, ...]:
+def mounts(service: ConfigCursor) -> tuple[Mount, ...]:
     """Return `volumes`, then `tmpfs`, in the file's order."""
     listed = [_convert_mount(item) for item in service.at("volumes").items()]
     temporary = [_parse_tmpfs(item) for item in _tmpfs_items(service.at("tmpfs"))]
@@ -31,7 +31,7 @@ def mounts(service: Place) -> tuple[Mount, ...]:
     return result
 
 
-def _check_targets(service: Place, all_mounts: tuple[Mount, ...]) -> None:
+def _check_targets(service: ConfigCursor, all_mounts: tuple[Mount, ...]) -> None:
     seen: set[str] = set()
     for mount in all_mounts:
         target = posixpath.normpath(mount.target) if mount.target else ""
@@ -40,7 +40,7 @@ def _check_targets(service: Place, all_mounts: tuple[Mount, ...]) -> None:
         seen.add(target)
 
 
-def _convert_mount(place: Place) -> Mount | None:
+def _convert_mount(place: ConfigCursor) -> Mount | None:
     text = place.at("type").text()
     kind = _KINDS.get(text)
     if kind is None:
@@ -82,7 +82,7 @@ def _convert_mount(place: Place) -> Mount | None:
     )
 
 
-def _ignore_foreign_options(place: Place, kind: str) -> None:
+def _ignore_foreign_options(place: ConfigCursor, kind: str) -> None:
     """Note options that another kind of mount has. `:z` and `:Z` are for named volumes, too."""
     keys = [key for key, option in place.entries() if option.value not in (None, "", False)]
     if place.name == "bind" and kind == "volume":
@@ -92,14 +92,14 @@ def _ignore_foreign_options(place: Place, kind: str) -> None:
     place.mark()
 
 
-def _selinux_label(place: Place) -> str:
+def _selinux_label(place: ConfigCursor) -> str:
     text = place.at("selinux").text()
     if text not in ("", "z", "Z"):
         place.at("selinux").fault(f"{text!r} is not an SELinux label", "write z or Z")
     return text
 
 
-def _bind_options(place: Place) -> BindOptions:
+def _bind_options(place: ConfigCursor) -> BindOptions:
     return BindOptions(
         propagation=place.at("propagation").text(),
         create_host_path=place.at("create_host_path").flag(default=True),
@@ -108,7 +108,7 @@ def _bind_options(place: Place) -> BindOptions:
     )
 
 
-def _volume_options(place: Place) -> VolumeOptions | None:
+def _volume_options(place: ConfigCursor) -> VolumeOptions | None:
     if not place.value:
         return None
     return VolumeOptions(
@@ -118,7 +118,7 @@ def _volume_options(place: Place) -> VolumeOptions | None:
     )
 
 
-def _tmpfs_options(place: Place) -> TmpfsOptions | None:
+def _tmpfs_options(place: ConfigCursor) -> TmpfsOptions | None:
     if not place.value:
         return None
     return TmpfsOptions(
@@ -126,11 +126,11 @@ def _tmpfs_options(place: Place) -> TmpfsOptions | None:
     )
 
 
-def _tmpfs_items(place: Place) -> list[Place]:
+def _tmpfs_items(place: ConfigCursor) -> list[ConfigCursor]:
     return [place] if isinstance(place.value, str) else place.items()
 
 
-def _parse_tmpfs(place: Place) -> Mount:
+def _parse_tmpfs(place: ConfigCursor) -> Mount:
     """Return the mount of `/run` or `/run:size=64m,mode=1770`."""
     target, _, options = place.text().partition(":")
     if not target.startswith("/"):
@@ -140,7 +140,7 @@ def _parse_tmpfs(place: Place) -> Mount:
     return Mount(MountKind.TMPFS, "", target, tmpfs=tmpfs)
 
 
-def _parse_file_mode(place: Place) -> int | None:
+def _parse_file_mode(place: ConfigCursor) -> int | None:
     """Return permissions: text is octal, as Docker Compose prints them; a number is itself."""
     if not place.is_given:
         return None
@@ -157,12 +157,12 @@ def _parse_file_mode(place: Place) -> int | None:
     return mode
 
 
-def file_mounts(place: Place, folder: str) -> tuple[FileMount, ...]:
+def file_mounts(place: ConfigCursor, folder: str) -> tuple[FileMount, ...]:
     """Return configs or secrets as files; a target without a directory is placed in `folder`."""
     return tuple(_file_mount(item, folder) for item in place.items())
 
 
-def _file_mount(place: Place, directory: str) -> FileMount:
+def _file_mount(place: ConfigCursor, directory: str) -> FileMount:
     source = place.at("source").text()
     mode = _parse_file_mode(place.at("mode"))
     return FileMount(

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.model import Autoscale, PrometheusTarget, QueueTarget, ServiceExtensions
 
 __all__ = ["LABEL", "autoscale", "autoscale_by_labels"]
@@ -19,7 +19,7 @@ _CPU_PERCENT: Final = 77  # with the tolerance of 10 %: more from 85 % on
 _REPLICAS_MAX: Final = 1_000_000
 
 
-def autoscale(place: Place) -> Autoscale | None:
+def autoscale(place: ConfigCursor) -> Autoscale | None:
     """Convert `x-dray.autoscale`, which is already validated; None if it is absent."""
     if not place.is_given:
         return None
@@ -36,17 +36,17 @@ def autoscale(place: Place) -> Autoscale | None:
     )
 
 
-def _prometheus_target(place: Place) -> PrometheusTarget:
+def _prometheus_target(place: ConfigCursor) -> PrometheusTarget:
     return PrometheusTarget(
         place.at("url").text(), place.at("query").text(), place.at("target").ratio()
     )
 
 
-def _queue_target(place: Place) -> QueueTarget:
+def _queue_target(place: ConfigCursor) -> QueueTarget:
     return QueueTarget(place.at("command").text(), place.at("target").ratio())
 
 
-def autoscale_by_labels(service: Place, extensions: ServiceExtensions) -> Autoscale | None:
+def autoscale_by_labels(service: ConfigCursor, extensions: ServiceExtensions) -> Autoscale | None:
     """Return the autoscaling settings from `x-dray`, else from labels, else None."""
     if extensions.autoscale is not None or extensions.singleton or extensions.schedule:
         return extensions.autoscale
@@ -64,7 +64,7 @@ def autoscale_by_labels(service: Place, extensions: ServiceExtensions) -> Autosc
     return Autoscale(low, high, _CPU_PERCENT)
 
 
-def _parse_replica_label(label: Place) -> int | None:
+def _parse_replica_label(label: ConfigCursor) -> int | None:
     text = label.text()
     is_number = text.isascii() and text.isdecimal() and len(text) <= len(str(_REPLICAS_MAX))
     if text and not (is_number and 0 < int(text) <= _REPLICAS_MAX):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.model import Canary
 
 __all__ = ["canary"]
@@ -12,7 +12,7 @@ __all__ = ["canary"]
 _DEFAULT_STEPS: Final = (5, 25, 50)
 
 
-def canary(x_dray: Place) -> Canary | None:
+def canary(x_dray: ConfigCursor) -> Canary | None:
     """Convert the canary settings, which are already validated; None if they are absent."""
     settings, is_blue_green = x_dray.at("canary"), x_dray.at("blue_green")
     if is_blue_green.flag():

@@ -10,7 +10,7 @@ import re
 from typing import Final
 
 from dray.compose.canonical.short_syntax import is_address
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.compose.schema.xdray_keys import KEY
 from dray.model import IngressRoute, IngressScheme, PortProtocol, PublishedPort, PublishMode
 
@@ -31,7 +31,7 @@ _SCHEMES: Final = {
 _AS_PORTS: Final = "publish it under `ports`, or write PORT:PORT/tcp@host"
 
 
-def route_places(service: Place) -> list[Place]:
+def route_places(service: ConfigCursor) -> list[ConfigCursor]:
     """Return the config entries of a service's routes, in the order of `routes`.
 
     Invalid entries are skipped, as in `routes`.
@@ -45,7 +45,7 @@ def route_places(service: Place) -> list[Place]:
     ]
 
 
-def routes(service: Place) -> tuple[IngressRoute, ...]:
+def routes(service: ConfigCursor) -> tuple[IngressRoute, ...]:
     """Return a service's routes; what is wrong is noted.
 
     Call it after `service_extensions`, which validates `x-dray`.
@@ -54,18 +54,18 @@ def routes(service: Place) -> tuple[IngressRoute, ...]:
     return tuple(route for route in parsed if route is not None)
 
 
-def host_ports(service: Place) -> tuple[PublishedPort, ...]:
+def host_ports(service: ConfigCursor) -> tuple[PublishedPort, ...]:
     """Return the ports that `x-ports` publishes on the nodes that run the service."""
     places = [item for item in service.at(UNCLOUD_KEY).items() if _is_on_host(item)]
     parsed = [_parse_host_port(place) for place in places]
     return tuple(port for port in parsed if port is not None)
 
 
-def _is_on_host(place: Place) -> bool:
+def _is_on_host(place: ConfigCursor) -> bool:
     return isinstance(place.value, str) and place.value.endswith(_ON_HOST)
 
 
-def _convert_route(place: Place) -> IngressRoute | None:
+def _convert_route(place: ConfigCursor) -> IngressRoute | None:
     """Return a route as it is written; `route_problem` says whether it is sound."""
     if not isinstance(place.value, dict):
         return _parse_short_route(place)
@@ -87,7 +87,7 @@ def _convert_route(place: Place) -> IngressRoute | None:
     )
 
 
-def _parse_short_route(place: Place) -> IngressRoute | None:
+def _parse_short_route(place: ConfigCursor) -> IngressRoute | None:
     """Return the route of a string such as `shop.example.com:8000/https`."""
     text = place.text()
     match = _ROUTE.fullmatch(text)
@@ -105,7 +105,7 @@ def _parse_short_route(place: Place) -> IngressRoute | None:
     return None
 
 
-def _parse_host_port(place: Place) -> PublishedPort | None:
+def _parse_host_port(place: ConfigCursor) -> PublishedPort | None:
     text = place.text()
     match = _PUBLISHED.fullmatch(text.removesuffix(_ON_HOST))
     if (
@@ -124,6 +124,6 @@ def _parse_host_port(place: Place) -> PublishedPort | None:
     )
 
 
-def _refuse(place: Place, message: str, hint: str) -> None:
+def _refuse(place: ConfigCursor, message: str, hint: str) -> None:
     """Record an error; below `x-dray` it rejects the file, elsewhere it is a fault."""
     (place.problem if KEY in place.path else place.fault)(message, hint)

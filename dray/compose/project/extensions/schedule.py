@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.errors import DrayError
 from dray.model import ONLY_BY_HAND, MissedTicks, Overlap
 from dray.units import parse_duration
 
-__all__ = ["Timing", "labelled_timing", "schedule_problem", "told_timing"]
+__all__ = ["Timing", "schedule_problem", "timing_from_labels", "timing_from_x_dray"]
 
 _MONTHS: Final = (
     *("jan", "feb", "mar", "apr", "may", "jun"),
@@ -70,7 +70,7 @@ class Timing:
     replicas: int | None = None
 
 
-def told_timing(place: Place) -> Timing:
+def timing_from_x_dray(place: ConfigCursor) -> Timing:
     """Convert `x-dray.schedule`, whose keys are already validated."""
     if not place.is_given:
         return Timing()
@@ -89,7 +89,7 @@ def told_timing(place: Place) -> Timing:
     )
 
 
-def labelled_timing(service: Place) -> Timing:
+def timing_from_labels(service: ConfigCursor) -> Timing:
     """Convert the swarm-cronjob labels in `deploy.labels`."""
     place = service.at("deploy", "labels")
     labels = dict(place.pairs()) if place.is_given else {}
@@ -108,14 +108,14 @@ def labelled_timing(service: Place) -> Timing:
     return Timing(schedule, timezone, overlap, replicas=int(count))
 
 
-def _parse_bool_label(place: Place, labels: dict[str, str], name: str) -> bool:
+def _parse_bool_label(place: ConfigCursor, labels: dict[str, str], name: str) -> bool:
     value = labels.get(f"{_LABEL}{name}", "false")
     if value not in _TRUE | _FALSE:
         place.at(f"{_LABEL}{name}").fault(f"{value!r} is neither true nor false")
     return value in _TRUE
 
 
-def _parse_schedule(place: Place) -> tuple[str, str]:
+def _parse_schedule(place: ConfigCursor) -> tuple[str, str]:
     """Return the normal form of a schedule, and the time zone in front of it (empty: none)."""
     text, timezone = place.text().strip(), ""
     if (match := _ZONE_IN_FRONT.fullmatch(text)) is not None:
@@ -130,7 +130,7 @@ def _parse_schedule(place: Place) -> tuple[str, str]:
     return text, timezone
 
 
-def _parse_time_zone(place: Place, name: str) -> str:
+def _parse_time_zone(place: ConfigCursor, name: str) -> str:
     if name and _ZONE.fullmatch(name) is None:
         place.problem(f"{name!r} is not a time zone", "write it as Europe/Berlin")
     return "" if name == "UTC" else name

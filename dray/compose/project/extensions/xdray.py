@@ -14,9 +14,16 @@ from typing import Final
 
 from dray.compose.project.extensions.autoscale import autoscale
 from dray.compose.project.extensions.canary import canary
-from dray.compose.project.extensions.schedule import told_timing
-from dray.compose.project.reader import Place
-from dray.compose.schema.xdray_keys import KEY, LISTS_MAX, PROJECT_WORDS, SERVICE_WORDS, Kind, Word
+from dray.compose.project.extensions.schedule import timing_from_x_dray
+from dray.compose.project.reader import ConfigCursor
+from dray.compose.schema.xdray_keys import (
+    KEY,
+    LIST_LENGTH_MAX,
+    PROJECT_KEYS,
+    SERVICE_KEYS,
+    KeySpec,
+    Kind,
+)
 from dray.errors import DrayError
 from dray.model import (
     GPU_MILLIS_WHOLE,
@@ -71,10 +78,10 @@ class ProjectExtensions:
     labels: StringMap = ()
 
 
-def project_extensions(place: Place) -> ProjectExtensions:
+def project_extensions(place: ConfigCursor) -> ProjectExtensions:
     """Convert the top-level `x-dray` section."""
     place.mark()
-    if not check(place, PROJECT_WORDS):
+    if not check(place, PROJECT_KEYS):
         return ProjectExtensions()
     return ProjectExtensions(
         policy=_POLICIES.get(place.at("policy").text(), PackingPolicy.INHERIT),
@@ -83,13 +90,13 @@ def project_extensions(place: Place) -> ProjectExtensions:
     )
 
 
-def service_extensions(service: Place) -> ServiceExtensions:
+def service_extensions(service: ConfigCursor) -> ServiceExtensions:
     """Convert a service's `x-dray`; return the defaults if any part is invalid."""
     place = service.at(KEY)
     place.mark()
-    if not place.is_given or not check(place, SERVICE_WORDS):
+    if not place.is_given or not check(place, SERVICE_KEYS):
         return ServiceExtensions()
-    timing = told_timing(place.at("schedule"))
+    timing = timing_from_x_dray(place.at("schedule"))
     extensions = ServiceExtensions(
         singleton=place.at("singleton").flag(),
         priority=place.at("priority").whole(),
@@ -104,7 +111,7 @@ def service_extensions(service: Place) -> ServiceExtensions:
         session_affinity=SessionAffinity[(place.at("session_affinity").text() or "none").upper()],
         schedule=timing.schedule,
         schedule_timezone=timing.timezone,
-        unavailable_max=place.at("unavailable_max").maybe_whole(),
+        unavailable_max=place.at("unavailable_max").maybe_integer(),
         autoscale=autoscale(place.at("autoscale")),
         rebalance=_REBALANCE.get(place.at("rebalance").text()),
         overlap=timing.overlap,
@@ -116,7 +123,7 @@ def service_extensions(service: Place) -> ServiceExtensions:
     return extensions
 
 
-def reservations(service: Place, told: ResourceReservations) -> ResourceReservations:
+def reservations(service: ConfigCursor, told: ResourceReservations) -> ResourceReservations:
     """Return the reservations with what `x-dray` adds: disk, and which GPUs.
 
     Call it after `service_extensions`, which validates the keys; nothing is added if one is
@@ -140,7 +147,7 @@ def reservations(service: Place, told: ResourceReservations) -> ResourceReservat
     return replace(result, gpu=GpuRequest(count, millis, gpu.at("models").texts()))
 
 
-def wants_engine_socket(service: Place) -> bool:
+def wants_engine_socket(service: ConfigCursor) -> bool:
     """Return whether the service asks for the node's Docker socket instead of the cluster's.
 
     Call it after `service_extensions`, which validates the keys.
@@ -151,7 +158,7 @@ def wants_engine_socket(service: Place) -> bool:
 # ---- validation ----------------------------------------------------------------------------------
 
 
-def check(place: Place, words: tuple[Word, ...]) -> bool:
+def check(place: ConfigCursor, words: tuple[KeySpec, ...]) -> bool:
     """Validate a mapping against key definitions; record errors and return whether it is valid."""
     before = len(place.sheet.problems)
     if not place.is_given:
@@ -182,7 +189,7 @@ def suggestion(key: str, known: Mapping[str, object]) -> str:
     return f"did you mean {near[0]}?" if near else "valid are " + ", ".join(known)
 
 
-def _check_value(place: Place, word: Word) -> None:
+def _check_value(place: ConfigCursor, word: KeySpec) -> None:
     value = place.value
     match word.kind:
         case Kind.FLAG:
@@ -217,7 +224,7 @@ def _check_value(place: Place, word: Word) -> None:
             _check_rules(place, word)
 
 
-def _check_number(place: Place, word: Word) -> None:
+def _check_number(place: ConfigCursor, word: KeySpec) -> None:
     value = _to_number(place.value)
     is_integer = isinstance(value, int) and not isinstance(value, bool)
     if not is_integer and (word.kind is not Kind.NUMBER or not isinstance(value, float)):
@@ -234,7 +241,7 @@ def _to_number(value: object) -> object:
     return float(value) if "." in value else int(value)
 
 
-def _parse_size(place: Place) -> int | None:
+def _parse_size(place: ConfigCursor) -> int | None:
     value = place.value
     if isinstance(value, bool) or not isinstance(value, int | str):
         place.problem(f"must be a size, not {value!r}", "write it as 512m, 1.5g or 1024")
@@ -246,28 +253,28 @@ def _parse_size(place: Place) -> int | None:
         return None
 
 
-def _check_strings(place: Place) -> None:
+def _check_strings(place: ConfigCursor) -> None:
     if not isinstance(place.value, list):
         place.problem("must be a list")
         return
-    if len(place.value) > LISTS_MAX:
-        place.problem(f"has {len(place.value)} entries; the limit is {LISTS_MAX}")
+    if len(place.value) > LIST_LENGTH_MAX:
+        place.problem(f"has {len(place.value)} entries; the limit is {LIST_LENGTH_MAX}")
     for item in place.items():
         if not isinstance(item.value, str) or not item.value:
             item.problem(f"must be text, not {item.value!r}")
 
 
-def _check_integers(place: Place, word: Word) -> None:
+def _check_integers(place: ConfigCursor, word: KeySpec) -> None:
     if not isinstance(place.value, list):
         place.problem("must be a list", f"write {word.name}: [{place.value}]"[:80])
         return
-    if len(place.value) > LISTS_MAX:
-        place.problem(f"has {len(place.value)} entries; the limit is {LISTS_MAX}")
+    if len(place.value) > LIST_LENGTH_MAX:
+        place.problem(f"has {len(place.value)} entries; the limit is {LIST_LENGTH_MAX}")
     for item in place.items():
         _check_number(item, word)
 
 
-def _check_labels(place: Place) -> None:
+def _check_labels(place: ConfigCursor) -> None:
     if not isinstance(place.value, Mapping):
         place.problem("must be a mapping")
         return
@@ -276,12 +283,12 @@ def _check_labels(place: Place) -> None:
             value.problem(f"must be text, not {value.value!r}")
 
 
-def _check_rules(place: Place, word: Word) -> None:
+def _check_rules(place: ConfigCursor, word: KeySpec) -> None:
     if not isinstance(place.value, list):
         place.problem("must be a list", f"write {word.name}: [{place.value}]"[:80])
         return
-    if len(place.value) > LISTS_MAX:
-        place.problem(f"has {len(place.value)} entries; the limit is {LISTS_MAX}")
+    if len(place.value) > LIST_LENGTH_MAX:
+        place.problem(f"has {len(place.value)} entries; the limit is {LIST_LENGTH_MAX}")
     for item in place.items():
         if isinstance(item.value, Mapping):
             check(item, word.words)
@@ -292,12 +299,12 @@ def _check_rules(place: Place, word: Word) -> None:
 # ---- conversion ----------------------------------------------------------------------------------
 
 
-def _convert_affinities(place: Place, *, is_anti: bool) -> list[Affinity]:
+def _convert_affinities(place: ConfigCursor, *, is_anti: bool) -> list[Affinity]:
     parsed = [_convert_affinity(item, is_anti=is_anti) for item in place.items()]
     return [affinity for affinity in parsed if affinity is not None]
 
 
-def _convert_affinity(place: Place, *, is_anti: bool) -> Affinity | None:
+def _convert_affinity(place: ConfigCursor, *, is_anti: bool) -> Affinity | None:
     if isinstance(place.value, str):
         return Affinity(AffinityTarget.SERVICE, place.text(), anti=is_anti)
     named = [word for word in _TARGETS if place.at(word).is_given]
@@ -323,7 +330,7 @@ def _convert_affinity(place: Place, *, is_anti: bool) -> Affinity | None:
     )
 
 
-def _convert_toleration(place: Place) -> Toleration:
+def _convert_toleration(place: ConfigCursor) -> Toleration:
     if isinstance(place.value, str):
         key, _, value = place.text().partition("=")
         return Toleration(key, value)
@@ -331,7 +338,9 @@ def _convert_toleration(place: Place) -> Toleration:
     return Toleration(place.at("key").text(), place.at("value").text(), effect)
 
 
-def _check_consistency(service: Place, place: Place, extensions: ServiceExtensions) -> None:
+def _check_consistency(
+    service: ConfigCursor, place: ConfigCursor, extensions: ServiceExtensions
+) -> None:
     """Record keys that contradict each other or the service's Compose settings."""
     mode = service.at("deploy", "mode").value or "replicated"
     if extensions.autoscale is not None:

@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.compose.project.containers.health import environment
-from dray.compose.project.reader import Place
+from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     GLOBAL_KINDS,
     ContainerSpec,
@@ -33,12 +33,12 @@ from dray.model import (
 )
 from dray.names import pre_start_name
 
-__all__ = ["with_jobs"]
+__all__ = ["with_pre_start_jobs"]
 
 _KEY: Final = "pre_start"
 
 
-def with_jobs(place: Place, service: ServiceSpec) -> tuple[ServiceSpec, ...]:
+def with_pre_start_jobs(place: ConfigCursor, service: ServiceSpec) -> tuple[ServiceSpec, ...]:
     """Return the jobs for a service's `pre_start` steps, followed by the service.
 
     Args:
@@ -78,7 +78,7 @@ def _sort_dependencies(dependencies: tuple[Dependency, ...]) -> tuple[Dependency
 
 
 def _build_job(
-    step: Place, service: ServiceSpec, number: int, before: list[Dependency]
+    step: ConfigCursor, service: ServiceSpec, number: int, before: list[Dependency]
 ) -> ServiceSpec:
     """Return the job of one step.
 
@@ -109,7 +109,7 @@ def _build_job(
     )
 
 
-def _build_container(step: Place, base: ContainerSpec) -> ContainerSpec:
+def _build_container(step: ConfigCursor, base: ContainerSpec) -> ContainerSpec:
     """Return a container that has the service's files, variables and names, as in Docker Compose.
 
     The user and working directory are inherited only with the same image. Capabilities, limits and
@@ -124,7 +124,7 @@ def _build_container(step: Place, base: ContainerSpec) -> ContainerSpec:
     }
     return ContainerSpec(
         base.image if is_same else ImageOptions(reference, base.image.platform),
-        command=step.at("command").maybe_texts(),
+        command=step.at("command").maybe_strings(),
         environment=tuple(variables[name] for name in sorted(variables)),
         user=step.at("user").text() or (base.user if is_same else ""),
         working_dir=step.at("working_dir").text() or (base.working_dir if is_same else ""),

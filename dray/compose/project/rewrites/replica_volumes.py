@@ -13,12 +13,12 @@ from dataclasses import replace
 
 from dray.compose.checks.acceptance import is_on_one_node
 from dray.model import MountKind, ProjectSpec, ServiceModeKind, ServiceSpec
-from dray.templates.swarm import OF_OTHER_SLOTS
+from dray.templates.swarm import REPLICA_VOLUME_SUFFIX
 
-__all__ = ["mounted_volumes", "with_own_volumes"]
+__all__ = ["mounted_volumes", "with_per_replica_volumes"]
 
 
-def with_own_volumes(project: ProjectSpec) -> ProjectSpec:
+def with_per_replica_volumes(project: ProjectSpec) -> ProjectSpec:
     """Return a project with per-replica volumes, except for volumes that several services use."""
     users = Counter(source for service in project.services for source in mounted_volumes(service))
     apart = {
@@ -32,7 +32,7 @@ def with_own_volumes(project: ProjectSpec) -> ProjectSpec:
     if not apart:
         return project
     volumes = tuple(
-        replace(volume, name=f"{volume.name}{OF_OTHER_SLOTS}")
+        replace(volume, name=f"{volume.name}{REPLICA_VOLUME_SUFFIX}")
         if volume.key in apart and is_on_one_node(volume)
         else volume
         for volume in project.volumes

@@ -3,8 +3,8 @@
 The store deletes a node's facts on the first message with a newer boot number (`life`), and that
 message arrives before the new facts. Readers would conclude that the node's containers are gone:
 they would reset connections, drop DNS names and remove the route to its subnet. So views keep each
-old fact until its replacement arrives, for at most `CARRY_S`. Its endpoints keep their previous
-state, because a restarted daemon proves nothing about its containers.
+old fact until its replacement arrives, for at most `CARRYOVER_TTL_S`. Its endpoints keep their
+previous state, because a restarted daemon proves nothing about its containers.
 
 The module is pure. Retained facts are not gossiped and are not part of any digest.
 """
@@ -29,9 +29,9 @@ from dray.names import NodeId
 from dray.node.gossip.core.facts.packing import service_of_fact, unpack_service
 from dray.node.gossip.core.members.rumours import is_daemon_down
 
-__all__ = ["CARRY_S", "Carryover"]
+__all__ = ["CARRYOVER_TTL_S", "Carryover"]
 
-CARRY_S: Final = 10.0  # facts take 6 s at worst to spread under heavy packet loss
+CARRYOVER_TTL_S: Final = 10.0  # facts take 6 s at worst to spread under heavy packet loss
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class Carryover:
             if old is None or before is None or after is None or view.fact(key) is not None:
                 continue
             if after.life > old.version.life:
-                facts[key] = _RetainedFact(old, before, now_s + CARRY_S)
+                facts[key] = _RetainedFact(old, before, now_s + CARRYOVER_TTL_S)
         if facts or self._facts:
             self._carried_at = view.sequence + self._expiries
             self._set_retained(facts)

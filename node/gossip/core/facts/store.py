@@ -46,7 +46,7 @@ from dray.node.gossip.core.facts.packing import (
     service_of_fact,
     unpack_service,
 )
-from dray.node.gossip.core.members.rumours import is_daemon_down, is_here, precedence
+from dray.node.gossip.core.members.rumours import is_daemon_down, is_present, precedence
 from dray.node.gossip.core.wire.binary import CACHE_ITEMS_MAX, Malformed
 from dray.node.gossip.core.wire.messages import BUCKETS
 from dray.sharded_map import ShardedMap, ShardedMapView
@@ -56,7 +56,7 @@ __all__ = [
     "NO_FACTS",
     "TOMBSTONES_MAX",
     "FactStore",
-    "Merge",
+    "MergeResult",
     "NodeFacts",
     "View",
     "bucket_of",
@@ -70,7 +70,7 @@ TOMBSTONES_MAX: Final = 512  # of one node; the oldest go first
 # A receiver takes twice what a node may publish: an addition can arrive before the deletion that
 # made room for it.
 RECEIVED_BYTES_MAX: Final = 2 * FACTS_BYTES_MAX
-MAP_PARTS: Final = 64
+MAP_SHARDS: Final = 64
 FACTS_PER_NODE_MAX: Final = 2_048  # living ones; as many as there could be of 32 bytes each
 
 _K = TypeVar("_K", bound=Hashable)
@@ -79,7 +79,7 @@ _Published = dict[NodeId, ServiceFacts]
 _GONE: Final = (MemberState.DEAD, MemberState.LEFT)
 
 
-class Merge(enum.Enum):
+class MergeResult(enum.Enum):
     """The result of merging a fact."""
 
     TAKEN = 1
@@ -272,7 +272,7 @@ class View:
 
 def _new_sharded_map() -> ShardedMap[_K, _V]:
     """Return a map for the 1,000 members that gossip is built for."""
-    return ShardedMap(parts=MAP_PARTS, number_of=hash, written_keys_max=0)
+    return ShardedMap(parts=MAP_SHARDS, number_of=hash, written_keys_max=0)
 
 
 class FactStore:
@@ -385,22 +385,22 @@ class FactStore:
 
     # ---- facts
 
-    def merge(self, fact: Fact, now_s: float) -> Merge:
+    def merge(self, fact: Fact, now_s: float) -> MergeResult:
         """Store a fact if it is newer than the known one. `now_s` timestamps a tombstone."""
         node_id, name = fact.key.node_id, fact.key.name
         member = self._members.get(node_id)
         if member is None or not _is_within_limits(fact):
-            return Merge.REFUSED
+            return MergeResult.REFUSED
         known = self.facts_of(node_id)
         if fact.version.life < max(member.life, known.life):
-            return Merge.KNOWN
+            return MergeResult.KNOWN
         is_new_life = fact.version.life > known.life
         old = None if is_new_life else known.facts.get(name)
         if old is not None and _precedence(old) >= _precedence(fact):
-            return Merge.KNOWN
+            return MergeResult.KNOWN
         new = _with_fact(NO_FACTS if is_new_life else known, old, fact)
         if new.size_bytes > RECEIVED_BYTES_MAX or new.living > FACTS_PER_NODE_MAX:
-            return Merge.REFUSED
+            return MergeResult.REFUSED
         self._uncount(member)
         touched = self._drop_facts(node_id) if is_new_life else set()
         self._facts.put(node_id, new)
@@ -409,7 +409,7 @@ class FactStore:
         self._note_tombstone(fact, now_s)
         self._count(member)
         self._record_change(touched | indexed, only_adds=only_adds and not touched)
-        return Merge.TAKEN
+        return MergeResult.TAKEN
 
     def drop_tombstones(self, before_s: float) -> None:
         """Forget the deletions that were merged before this time."""
@@ -420,7 +420,7 @@ class FactStore:
 
     def _count(self, member: Member | None) -> None:
         """Add (or, as xor is its own inverse, take away) what a member contributes to a digest."""
-        if member is not None and is_here(member):
+        if member is not None and is_present(member):
             contribution = _member_hash(member) ^ self.facts_of(member.node_id).digest
             self.bucket_digests[bucket_of(member.node_id)] ^= contribution
             self.digest ^= contribution

@@ -16,8 +16,9 @@ A member that is dead here but present at the peer is reported without an accuse
 that as a *suspicion* unless it knows an accuser itself, and the member is pinged (`Reply.doubted`).
 This is because after a partition each side considers the other's members dead.
 
-A node that would have to send more than 8 kB sends `Behind`, and the peer pulls the data over TCP
-in chunks: `Pull` lists what it has, `PullAnswer` carries the rest. A joining node does the same.
+A node that would have to send more than 8 kB sends `PullRequired`, and the peer pulls the data over
+TCP in chunks: `Pull` lists what it has, `PullResponse` carries the rest. A joining node does the
+same.
 """
 
 from __future__ import annotations
@@ -30,24 +31,24 @@ from typing import Final
 
 from dray.model import Member, MemberState
 from dray.names import NodeId
-from dray.node.gossip.core.facts.pieces import pieces_of
+from dray.node.gossip.core.broadcast_queue import pack_items
+from dray.node.gossip.core.facts.fragments import fragment_fact
 from dray.node.gossip.core.facts.store import FactStore, bucket_of, name_hash
 from dray.node.gossip.core.interface import Address, OpenStream, Rng
-from dray.node.gossip.core.members.rumours import Rumour, is_here, rumour_of
+from dray.node.gossip.core.members.rumours import Rumour, is_present, rumour_of
 from dray.node.gossip.core.outbox import Outbox
-from dray.node.gossip.core.spread import fill
 from dray.node.gossip.core.wire.datagrams import encode_rumour
 from dray.node.gossip.core.wire.messages import (
     BUCKETS,
     PULL_ENTRIES_MAX,
-    Behind,
     FactRange,
     Gossip,
     MemberEntry,
     Message,
     Ping,
     Pull,
-    PullAnswer,
+    PullRequired,
+    PullResponse,
     SyncBuckets,
     SyncFacts,
     SyncMembers,
@@ -56,8 +57,8 @@ from dray.node.gossip.core.wire.messages import (
 __all__ = [
     "CHUNK_BYTES",
     "PULL",
+    "AntiEntropy",
     "Reply",
-    "Syncing",
     "answer_buckets",
     "answer_facts",
     "answer_members",
@@ -67,13 +68,13 @@ __all__ = [
 
 PULL: Final = "pull"
 REPLY_DATAGRAMS_MAX: Final = 16  # sent in answer to one datagram of a sync; the rest waits
-BEHIND_BYTES: Final = 8_192  # more than this goes by stream
-DOUBTED_MAX: Final = 16  # members asked after one datagram of a sync
+PULL_THRESHOLD_BYTES: Final = 8_192  # more than this goes by stream
+RECHECK_PINGS_MAX: Final = 16  # members asked after one datagram of a sync
 CHUNKS_MAX: Final = 1_024  # of one pull: far above 1,000 nodes of 32 kB
 MEMBERS_PER_LIST_MAX: Final = 26  # 37 bytes each: fits a datagram with the longest sender
 FACTS_PER_LIST_MAX: Final = 48  # 18 bytes each at most
 RANGE_BYTES: Final = 48  # what a range takes before its entries
-LIST_ROOM_BYTES: Final = 980
+LIST_CAPACITY_BYTES: Final = 980
 FACT_ENTRY_BYTES_MAX: Final = 18
 HASH_MAX: Final = 2**64 - 1
 CHUNK_BYTES: Final = 65_536  # a chunk of a pull ends with the node that fills it: below 110 kB
@@ -88,7 +89,7 @@ class _Pull:
     chunks: int = 0
 
 
-class Syncing:
+class AntiEntropy:
     """Decides when one core syncs with a peer, and answers the steps of syncs."""
 
     def __init__(self, out: Outbox, rng: Rng) -> None:
@@ -133,16 +134,16 @@ class Syncing:
     def _reply(self, to: Address, reply: Reply) -> None:
         """Send a reply, or as much of it as one datagram may cause."""
         groups: list[list[bytes]] = []
-        if sum(map(len, reply.items)) > BEHIND_BYTES:
-            self._out.send(to, Behind())
+        if sum(map(len, reply.items)) > PULL_THRESHOLD_BYTES:
+            self._out.send(to, PullRequired())
         else:
-            groups = list(fill(reply.items, self._out.room_bytes()))
+            groups = list(pack_items(reply.items, self._out.room_bytes()))
         for group in groups[:REPLY_DATAGRAMS_MAX]:
             self._out.send(to, Gossip(), group)
         messages: list[Message] = reply.messages[: REPLY_DATAGRAMS_MAX - len(groups)]
         for message in messages:
             self._out.send(to, message)
-        for node_id in reply.doubted[:DOUBTED_MAX]:
+        for node_id in reply.doubted[:RECHECK_PINGS_MAX]:
             member = self._store.member(node_id)
             if member is not None:
                 self._out.send_to_member(member, Ping(self._out.next_sequence(), node_id))
@@ -164,7 +165,7 @@ class Syncing:
         answer, items = answer_pull(self._store, message)
         self._out.answer(stream_id, answer, items)
 
-    def on_answer(self, stream_id: int, answer: PullAnswer, now_s: float) -> None:
+    def on_answer(self, stream_id: int, answer: PullResponse, now_s: float) -> None:
         """Ask for the next chunk after one has arrived."""
         pull = self._pull
         if pull is None or pull.stream_id != stream_id:
@@ -271,7 +272,7 @@ def answer_facts(store: FactStore, message: SyncFacts) -> Reply:
                     fact.value is not None if version is None else version < fact.version.version
                 )
                 if is_lacking:
-                    reply.items += pieces_of(fact)
+                    reply.items += fragment_fact(fact)
         if not message.is_answer and (part.life > facts.life or living != theirs):
             entries = sorted(living.items())
             local_ranges = _split_ranges(
@@ -287,7 +288,7 @@ def pull_entries(store: FactStore, after: NodeId | None) -> Pull:
     return Pull(after, tuple(_make_entry(store, member) for member in present[:PULL_ENTRIES_MAX]))
 
 
-def answer_pull(store: FactStore, message: Pull) -> tuple[PullAnswer, list[bytes]]:
+def answer_pull(store: FactStore, message: Pull) -> tuple[PullResponse, list[bytes]]:
     """Return one chunk of the state that a pulling peer lacks, and the last id it covers."""
     theirs = {entry.node_id: entry for entry in message.entries}
     items: list[bytes] = []
@@ -302,12 +303,12 @@ def answer_pull(store: FactStore, message: Pull) -> tuple[PullAnswer, list[bytes
         facts = store.facts_of(member.node_id)
         if facts.facts and (entry is None or entry.facts_digest != facts.digest):
             for fact in facts.facts.values():
-                added += pieces_of(fact)
+                added += fragment_fact(fact)
         items += added
         size_bytes += sum(map(len, added))
         if size_bytes >= CHUNK_BYTES:
-            return PullAnswer(member.node_id), items
-    return PullAnswer(None), items
+            return PullResponse(member.node_id), items
+    return PullResponse(None), items
 
 
 def _make_gone_rumour(known: Member) -> Rumour:
@@ -321,7 +322,7 @@ def _make_gone_rumour(known: Member) -> Rumour:
 def fact_lists(store: FactStore, node_ids: Sequence[NodeId]) -> Iterator[SyncFacts]:
     """Yield lists of our facts of some members, several members to a datagram where they fit."""
     ranges: list[FactRange] = []
-    room_bytes = LIST_ROOM_BYTES
+    room_bytes = LIST_CAPACITY_BYTES
     for node_id in node_ids:
         member = store.member(node_id)
         assert member is not None, "lists are made of members"
@@ -335,7 +336,7 @@ def fact_lists(store: FactStore, node_ids: Sequence[NodeId]) -> Iterator[SyncFac
             size = RANGE_BYTES + FACT_ENTRY_BYTES_MAX * len(part.entries)
             if size > room_bytes and ranges:
                 yield SyncFacts(tuple(ranges), is_answer=False)
-                ranges, room_bytes = [], LIST_ROOM_BYTES
+                ranges, room_bytes = [], LIST_CAPACITY_BYTES
             ranges.append(part)
             room_bytes -= size
     if ranges:
@@ -344,7 +345,7 @@ def fact_lists(store: FactStore, node_ids: Sequence[NodeId]) -> Iterator[SyncFac
 
 def _list_present_members(store: FactStore) -> list[Member]:
     members = (store.member(node_id) for node_id in sorted(store))
-    return [member for member in members if member is not None and is_here(member)]
+    return [member for member in members if member is not None and is_present(member)]
 
 
 def _make_entry(store: FactStore, member: Member) -> MemberEntry:

@@ -11,7 +11,7 @@ __all__ = ["Contact", "Contacts"]
 
 RTT_GAIN: Final = 1 / 8  # RFC 6298, section 2
 VARIANCE_GAIN: Final = 1 / 4
-VARIANCES: Final = 8  # twice TCP's: an early timeout costs only four datagrams
+RTT_VARIANCE_FACTOR: Final = 8  # twice TCP's: an early timeout costs only four datagrams
 
 
 @dataclass(slots=True)
@@ -78,7 +78,7 @@ class Contacts:
             contact, factor = self._all, 2
         if contact.rtt_s is None:
             return (low_s + high_s) / 2
-        usual_s = contact.rtt_s + VARIANCES * contact.variance_s
+        usual_s = contact.rtt_s + RTT_VARIANCE_FACTOR * contact.variance_s
         return max(low_s, min(high_s, factor * usual_s))
 
     def items(self) -> list[tuple[NodeId, Contact]]:

@@ -10,7 +10,7 @@ from dray.names import NodeId
 
 __all__ = ["Evidence", "Finding"]
 
-RECENT_S: Final = 60.0  # for so long the return of a member is evidence as well
+RECOVERY_REPORT_WINDOW_S: Final = 60.0  # for so long the return of a member is evidence as well
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +31,9 @@ class Finding:
 
     def is_told(self, now_s: float) -> bool:
         """Return whether to report it: the member is unreachable or recovered recently."""
-        return self.reach is not ReachKind.ANSWERED or now_s - self.since_s < RECENT_S
+        return (
+            self.reach is not ReachKind.ANSWERED or now_s - self.since_s < RECOVERY_REPORT_WINDOW_S
+        )
 
 
 class Evidence:

@@ -10,7 +10,7 @@ skipped for several periods: with five nodes, 3 of 100 deaths would go unprobed 
 in large clusters 1 of 25. A wrong clock makes a node's probes uneven, but still one per period.
 
 A member that only helpers can reach is alive but may be cut off from most nodes. Its witnesses
-probe it in every period, and `DOUBTED_PROBES` consecutive failures count as evidence.
+probe it in every period, and `DIRECT_FAILURES_MIN` consecutive failures count as evidence.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from typing import Final
 
 from dray.model import Member, MemberState, ReachKind
 from dray.names import NodeId
-from dray.node.gossip.core.interface import Address, EvidenceChanged, ProbeReach
-from dray.node.gossip.core.members.awareness import Awareness
+from dray.node.gossip.core.interface import Address, EvidenceChanged, StartTcpProbe
 from dray.node.gossip.core.members.contacts import Contacts
 from dray.node.gossip.core.members.evidence import Evidence
+from dray.node.gossip.core.members.local_health import LocalHealth
 from dray.node.gossip.core.members.rumours import rumour_of
 from dray.node.gossip.core.members.suspicion import Suspicions
 from dray.node.gossip.core.outbox import Outbox, address_of
-from dray.node.gossip.core.wire.messages import Ack, Nack, NotMe, Ping, PingRequest
+from dray.node.gossip.core.wire.messages import Ack, Nack, Ping, PingRequest, WrongTarget
 
-__all__ = ["ASK", "NACK", "PROBE", "VERDICT", "Probing", "next_turn", "targets"]
+__all__ = ["ASK", "NACK", "PROBE", "VERDICT", "Prober", "next_turn", "targets"]
 
 PROBE: Final = "probe"
 ASK: Final = "ask"
@@ -39,8 +39,8 @@ VERDICT: Final = "verdict"
 NACK: Final = "nack"
 RELAYS_MAX: Final = 256  # unanswered pings on behalf of others; beyond it the oldest is dropped
 PROBES_MAX: Final = 64  # under way at one time
-DOUBTED_PROBES: Final = 3  # a quarter of the datagrams may be lost: 8 % of the probes, each
-NACK_SHARE: Final = 1.2  # of the asker's least timeout: in time for its verdict
+DIRECT_FAILURES_MIN: Final = 3  # a quarter of the datagrams may be lost: 8 % of the probes, each
+NACK_TIMEOUT_FACTOR: Final = 1.2  # of the asker's least timeout: in time for its verdict
 
 
 @dataclass(slots=True)
@@ -54,7 +54,7 @@ class _Probe:
     is_hastened: bool = False
     asked: int = 0
     nacks: int = 0
-    is_vouched: bool = False
+    is_confirmed_alive: bool = False
     reach: ReachKind | None = None
 
 
@@ -67,7 +67,7 @@ class _Relay:
     target: NodeId
 
 
-class Probing:
+class Prober:
     """The probes of one core, and those that it makes for others."""
 
     def __init__(
@@ -75,7 +75,7 @@ class Probing:
         out: Outbox,
         contacts: Contacts,
         evidence: Evidence,
-        awareness: Awareness,
+        awareness: LocalHealth,
         suspicions: Suspicions,
     ) -> None:
         self._out = out
@@ -134,7 +134,7 @@ class Probing:
             elif node_id not in self._probes:
                 self._probe(doubted, now_s)
 
-    def hasten(self, node_id: NodeId, now_s: float) -> None:
+    def probe_now(self, node_id: NodeId, now_s: float) -> None:
         """Probe a live member immediately, outside the regular schedule."""
         member = self._store.member(node_id)
         if member is None or member.state is not MemberState.ALIVE:
@@ -157,7 +157,7 @@ class Probing:
         self._out.send_to_member(member, Ping(probe.sequence, member.node_id))
         self._out.arm(ASK, member.node_id, now_s + timeout_s)
 
-    def on_ask(self, node_id: NodeId, now_s: float) -> None:
+    def on_probe_timeout(self, node_id: NodeId, now_s: float) -> None:
         """Ping again, ask helpers and connect by TCP: there was no answer in the usual time."""
         probe = self._probes.get(node_id)
         member = self._store.member(node_id)
@@ -172,14 +172,14 @@ class Probing:
             probe.asked += helper.state is MemberState.ALIVE
             self._out.send_to_member(helper, PingRequest(probe.sequence, node_id, where))
         data = self._out.compose_to_member(member, ping)
-        self._out.add(ProbeReach(node_id, where, parameters.reach_timeout_s, data))
+        self._out.add(StartTcpProbe(node_id, where, parameters.reach_timeout_s, data))
         left_s = probe.timeout_s * (parameters.verdict_factor - 1)
         self._out.arm(VERDICT, node_id, now_s + left_s)
 
     def on_verdict(self, node_id: NodeId, now_s: float) -> None:
         """End a probe that was not answered directly, once this node may judge."""
         if node_id in self._probes and not self._awareness.may_judge(now_s):
-            wait_s = self._awareness.judge_again_in_s(now_s) + self._parameters.last_chance_gap_s
+            wait_s = self._awareness.suspension_left_s(now_s) + self._parameters.last_chance_gap_s
             self._out.arm(VERDICT, node_id, now_s + wait_s)
             return
         probe = self._probes.pop(node_id, None)
@@ -188,7 +188,7 @@ class Probing:
             return
         contact = self._contacts.of(node_id)
         contact.missed += 1
-        if probe.is_vouched:
+        if probe.is_confirmed_alive:
             if not contact.streamed and probe.reach in (None, ReachKind.SILENT):
                 self._watch_indirect_only(member, contact.missed, now_s)
             return
@@ -206,7 +206,7 @@ class Probing:
             self._indirect_only.discard(member.node_id)
         elif member.node_id in self._indirect_only or len(self._indirect_only) < PROBES_MAX:
             self._indirect_only.add(member.node_id)
-            if missed >= DOUBTED_PROBES:
+            if missed >= DIRECT_FAILURES_MIN:
                 self._suspicions.note(member, ReachKind.SILENT, now_s)
 
     def drop_all(self) -> None:
@@ -231,7 +231,7 @@ class Probing:
         contact = self._contacts.of(sender.node_id)
         if is_streamed:  # it lives; that datagrams do not arrive is another matter
             contact.streamed += 1
-            probe.is_vouched = True
+            probe.is_confirmed_alive = True
             return
         del self._probes[sender.node_id]
         self._indirect_only.discard(sender.node_id)
@@ -255,7 +255,7 @@ class Probing:
             if probe.sequence == nack.sequence:
                 probe.nacks += 1
 
-    def on_not_me(self, message: NotMe, source: Address) -> None:
+    def on_not_me(self, message: WrongTarget, source: Address) -> None:
         """Note that a target's address belongs to another node now: the target is gone."""
         for node_id, probe in self._probes.items():
             member = self._store.member(node_id)
@@ -263,19 +263,19 @@ class Probing:
             if is_meant and member is not None and address_of(member) == source:
                 probe.reach = ReachKind.REFUSED
 
-    def found_reach(self, node_id: NodeId, reach: ReachKind) -> None:
+    def on_tcp_probe_result(self, node_id: NodeId, reach: ReachKind) -> None:
         """Record the result of a TCP connect probe."""
         probe = self._probes.get(node_id)
         if probe is not None and reach is not ReachKind.ANSWERED:
             probe.reach = reach
 
     def _on_indirect_ack(self, ack: Ack, about: NodeId, now_s: float) -> None:
-        self._suspicions.vouched(about, ack.life, now_s)
+        self._suspicions.on_indirect_ack(about, ack.life, now_s)
         probe = self._probes.get(about)
         known = self._store.member(about)
         if probe is None or probe.sequence != ack.sequence or known is None:
             return
-        probe.is_vouched = True
+        probe.is_confirmed_alive = True
         probe.nacks = probe.asked
         if (ack.life, ack.incarnation) > (known.life, known.incarnation):
             rumour = rumour_of(dataclasses.replace(known, state=MemberState.ALIVE))
@@ -293,7 +293,7 @@ class Probing:
         sequence = self._out.next_sequence()
         self._relays[sequence] = _Relay(source, request.sequence, request.target)
         self._out.send(request.address, Ping(sequence, request.target))
-        wait_s = NACK_SHARE * self._parameters.probe_timeout_min_s
+        wait_s = NACK_TIMEOUT_FACTOR * self._parameters.probe_timeout_min_s
         self._out.arm(NACK, str(sequence), now_s + wait_s)
 
     def on_nack_due(self, key: str) -> None:

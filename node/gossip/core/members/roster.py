@@ -19,15 +19,15 @@ from dray.node.gossip.core.interface import Address, Rng
 from dray.node.gossip.core.members.rumours import (
     LIFE_MAX,
     Rumour,
-    after_rumour,
-    is_here,
+    apply_rumour,
+    is_present,
     precedence,
 )
 
 __all__ = ["MEMBERS_KNOWN_MAX", "Change", "Roster", "sample"]
 
 MEMBERS_KNOWN_MAX: Final = MEMBERS_MAX + MEMBERS_MAX // 4  # present ones, and those remembered
-NEXT_TOLD: Final = 2  # ring successors that get each update: one of two datagrams may be lost
+RING_RECIPIENTS: Final = 2  # ring successors that get each update: one of two datagrams may be lost
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,14 +79,14 @@ class Roster:
         members = (self._store.member(node_id) for node_id in chosen)
         return [member for member in members if member is not None]
 
-    def to_tell(self, me: NodeId, count: int) -> list[Member]:
+    def choose_recipients(self, me: NodeId, count: int) -> list[Member]:
         """Choose the recipients of an update: the next live ring members, and random others.
 
         With random choices alone, one update of ten misses some member of 64, which then waits for
         a digest. On the ring each node that receives news sends it to the next ones, so none is
         missed. At least one of `count` is random, so that news soon reaches the far side.
         """
-        chosen = list(islice(self.living_from(me), max(0, min(NEXT_TOLD, count - 1))))
+        chosen = list(islice(self.living_from(me), max(0, min(RING_RECIPIENTS, count - 1))))
         chosen_ids = {member.node_id for member in chosen}
         chosen += [member for member in self.sample(count) if member.node_id not in chosen_ids]
         return chosen[:count]
@@ -157,7 +157,7 @@ class Roster:
                 state_since_s=now_s,
             )
         elif precedence(rumour) > precedence(known):
-            after = after_rumour(known, rumour, now_s, is_direct=is_direct)
+            after = apply_rumour(known, rumour, now_s, is_direct=is_direct)
         else:
             return None
         self._store.put_member(after)
@@ -183,13 +183,13 @@ class Roster:
     def _reindex(self, before: Member | None, after: Member, now_s: float) -> None:
         node_id = after.node_id
         for member, count in ((before, -1), (after, 1)):
-            if member is not None and is_here(member):
+            if member is not None and is_present(member):
                 self._count_address((member.address, member.gossip_port), count)
-        was_here = before is not None and is_here(before)
-        if is_here(after) and not was_here:
+        was_here = before is not None and is_present(before)
+        if is_present(after) and not was_here:
             insort(self._present, node_id)
             self._gone_at_s.pop(node_id, None)
-        elif not is_here(after):
+        elif not is_present(after):
             if was_here:
                 del self._present[bisect_left(self._present, node_id)]
             self._gone_at_s.setdefault(node_id, now_s)

@@ -18,13 +18,13 @@ from dray.names import NodeId
 from dray.node.gossip.core.interface import Address
 
 __all__ = [
+    "GOSSIPED_STATES",
     "INCARNATION_MAX",
     "LIFE_MAX",
-    "SPREAD_STATES",
     "Rumour",
-    "after_rumour",
-    "announced",
-    "is_here",
+    "apply_rumour",
+    "get_announced_fields",
+    "is_present",
     "precedence",
     "rumour_of",
 ]
@@ -32,14 +32,14 @@ __all__ = [
 LIFE_MAX: Final = 2**63 - 1
 INCARNATION_MAX: Final = 2**32 - 1
 
-SPREAD_STATES: Final = (
+GOSSIPED_STATES: Final = (
     MemberState.ALIVE,
     MemberState.SUSPECT,
     MemberState.STALLED,
     MemberState.DEAD,
     MemberState.LEFT,
 )
-_RANK: Final = {state: rank for rank, state in enumerate(SPREAD_STATES)}
+_RANK: Final = {state: rank for rank, state in enumerate(GOSSIPED_STATES)}
 _PRESENT_STATES: Final = frozenset((MemberState.ALIVE, MemberState.SUSPECT, MemberState.STALLED))
 
 
@@ -51,7 +51,7 @@ class Rumour:
         node_id: The member.
         life: Life that it is about, 1 to `LIFE_MAX`.
         incarnation: Incarnation that it is about, 0 to `INCARNATION_MAX`.
-        state: One of `SPREAD_STATES`.
+        state: One of `GOSSIPED_STATES`.
         name: The member's name, with ALIVE; else empty.
         address: Where its gossip listens, with ALIVE; else None.
         accuser: With SUSPECT, STALLED and DEAD: who says so, first hand; None: hearsay.
@@ -73,7 +73,7 @@ def precedence(about: Rumour | Member) -> tuple[int, int, int]:
     return (about.life, about.incarnation, _RANK[about.state])
 
 
-def is_here(member: Member) -> bool:
+def is_present(member: Member) -> bool:
     """Return whether a member counts as present: it is probed, helps, and is in the digest."""
     return member.state in _PRESENT_STATES
 
@@ -84,7 +84,7 @@ def rumour_of(member: Member, *, as_alive: bool = False) -> Rumour:
     With `as_alive` a suspicion is omitted, so that a node that does not know the member learns its
     address.
     """
-    if member.state is MemberState.ALIVE or (as_alive and is_here(member)):
+    if member.state is MemberState.ALIVE or (as_alive and is_present(member)):
         return Rumour(
             member.node_id,
             member.life,
@@ -115,12 +115,12 @@ def is_daemon_down(member: Member) -> bool:
     )
 
 
-def announced(member: Member) -> tuple[MemberState, int, str, int]:
+def get_announced_fields(member: Member) -> tuple[MemberState, int, str, int]:
     """Return the fields of a member whose change triggers `MemberChanged`."""
     return (member.state, member.life, member.address, member.gossip_port)
 
 
-def after_rumour(known: Member, rumour: Rumour, now_s: float, *, is_direct: bool) -> Member:
+def apply_rumour(known: Member, rumour: Rumour, now_s: float, *, is_direct: bool) -> Member:
     """Return a member as it is after a rumour that outranks what was known.
 
     `is_direct`: the member said so itself, so that what others said of it stays as it was.
@@ -139,7 +139,7 @@ def after_rumour(known: Member, rumour: Rumour, now_s: float, *, is_direct: bool
     if rumour.address is not None:
         host, port = rumour.address.host, rumour.address.port
         member = dataclasses.replace(member, name=rumour.name, address=host, gossip_port=port)
-    if known.state is MemberState.DEAD and is_here(member):
+    if known.state is MemberState.DEAD and is_present(member):
         member = dataclasses.replace(member, flaps=known.flaps + 1)
     if rumour.life > known.life:
         member = dataclasses.replace(

@@ -19,17 +19,17 @@ from typing import Final
 from dray.model import Member, MemberState, ReachKind
 from dray.names import NodeId
 from dray.node.gossip.core.config import Parameters
-from dray.node.gossip.core.interface import EvidenceChanged, MemberChanged, ProbeReach
-from dray.node.gossip.core.members.awareness import Awareness
+from dray.node.gossip.core.interface import EvidenceChanged, MemberChanged, StartTcpProbe
 from dray.node.gossip.core.members.contacts import Contacts
 from dray.node.gossip.core.members.evidence import Evidence
+from dray.node.gossip.core.members.local_health import LocalHealth
 from dray.node.gossip.core.members.roster import Change
 from dray.node.gossip.core.members.rumours import (
     INCARNATION_MAX,
     Rumour,
-    announced,
+    get_announced_fields,
     is_daemon_down,
-    is_here,
+    is_present,
     precedence,
     rumour_of,
 )
@@ -42,12 +42,14 @@ __all__ = ["SUSPICION", "VERIFY", "Suspicions", "suspicion_timeout_s"]
 SUSPICION: Final = "suspicion"
 VERIFY: Final = "verify"
 ACCUSERS_MAX: Final = 16  # counted of one suspicion
-REACH_TOLD_S: Final = 2.5  # how long a TCP probe result stands in for a missing one
-REACH_KEPT_S: Final = 1.0  # an older TCP probe result is refreshed
+TCP_RESULT_MAX_AGE_S: Final = 2.5  # how long a TCP probe result stands in for a missing one
+TCP_REPROBE_AFTER_S: Final = 1.0  # an older TCP probe result is refreshed
 SILENT_CHECKS: Final = 2  # of a stalled member's kernel, after which it counts as gone
-VOUCH_S: Final = 4.0  # interval at which a witness reports that a stalled member is heard
+STALL_REPORT_INTERVAL_S: Final = (
+    4.0  # interval at which a witness reports that a stalled member is heard
+)
 # Nodes that are not witnesses rarely hear from a stalled member, so they wait this much longer.
-STALLED_SHARE: Final = 4.0
+NON_WITNESS_STALL_FACTOR: Final = 4.0
 
 
 @dataclass(slots=True)
@@ -83,7 +85,7 @@ class Suspicion:
     verify_left: int | None = None
     verify_since_s: float = 0.0
     silent_checks: int = 0
-    word_at_s: float = float("-inf")
+    last_heard_s: float = float("-inf")
     vouched_at_s: float = float("-inf")
 
     def reaches(self) -> set[ReachKind | None]:
@@ -99,7 +101,7 @@ class Suspicions:
         out: Outbox,
         contacts: Contacts,
         evidence: Evidence,
-        awareness: Awareness,
+        awareness: LocalHealth,
     ) -> None:
         self._out = out
         self._parameters = out.parameters
@@ -145,7 +147,9 @@ class Suspicions:
             return
         self._out.queue.put(rumour.node_id, encode_rumour(rumour))
         self._on_state_change(change, rumour, now_s)
-        if change.before is None or announced(change.before) != announced(change.after):
+        if change.before is None or get_announced_fields(change.before) != get_announced_fields(
+            change.after
+        ):
             self._out.add(MemberChanged(change.before, change.after))
 
     def witnesses(self, node_id: NodeId) -> tuple[list[Member], bool]:
@@ -187,7 +191,7 @@ class Suspicions:
         before, after = change.before, change.after
         if before is not None and before.life < after.life:
             self._contacts.forget(after.node_id)
-        elif before is not None and before.state is MemberState.DEAD and is_here(after):
+        elif before is not None and before.state is MemberState.DEAD and is_present(after):
             self._counts.false_alarms += 1
         if after.state is MemberState.SUSPECT:
             self._begin(after, rumour, now_s)
@@ -218,7 +222,11 @@ class Suspicions:
         """Suspect a member after this node's own probe of it failed in every way."""
         suspicion = self._suspicions.get(member.node_id)
         result = reach
-        if result is None and suspicion is not None and now_s - suspicion.reach_at_s < REACH_TOLD_S:
+        if (
+            result is None
+            and suspicion is not None
+            and now_s - suspicion.reach_at_s < TCP_RESULT_MAX_AGE_S
+        ):
             result = suspicion.reach  # its kernel has been asked, and answers later than a verdict
         self.note(member, result or ReachKind.SILENT, now_s)
         if member.state is MemberState.ALIVE:
@@ -232,7 +240,7 @@ class Suspicions:
         elif member.state is MemberState.SUSPECT and suspicion is not None:
             self._join_accusers(suspicion, member, reach, now_s)
 
-    def asked_to_verify(self, message: Verify, accuser: NodeId, now_s: float) -> None:
+    def on_verify_request(self, message: Verify, accuser: NodeId, now_s: float) -> None:
         """Probe a suspect as its witness, at the request of its accuser."""
         member = self._store.member(message.target)
         if member is None or message.target == self._me:
@@ -358,11 +366,11 @@ class Suspicions:
             suspicion.verify_left = 0
         self._out.arm(VERIFY, member.node_id, now_s + self._parameters.verify_gap_s)
 
-    def found_reach(self, member: Member, reach: ReachKind, now_s: float) -> None:
+    def on_tcp_probe_result(self, member: Member, reach: ReachKind, now_s: float) -> None:
         """Record the result of a TCP connect probe."""
         suspicion = self._suspicions.get(member.node_id)
         if suspicion is None:
-            if not is_here(member):
+            if not is_present(member):
                 self.note(member, reach, now_s)
             return
         suspicion.reach, suspicion.reach_at_s = reach, now_s
@@ -381,19 +389,19 @@ class Suspicions:
         suspicion = self._suspicions.get(member.node_id)
         if suspicion is None or member.state is not MemberState.STALLED:
             return
-        suspicion.word_at_s = now_s
-        if suspicion.is_witness and now_s - suspicion.vouched_at_s >= VOUCH_S:
+        suspicion.last_heard_s = now_s
+        if suspicion.is_witness and now_s - suspicion.vouched_at_s >= STALL_REPORT_INTERVAL_S:
             suspicion.vouched_at_s = now_s
             others, _ = self.witnesses(member.node_id)
             for witness in others:
                 ack = Ack(0, member.node_id, member.life, member.incarnation)
                 self._out.send_to_member(witness, ack)
 
-    def vouched(self, node_id: NodeId, life: int, now_s: float) -> None:
+    def on_indirect_ack(self, node_id: NodeId, life: int, now_s: float) -> None:
         """Note that a member has answered another node: it is alive, but this is no evidence."""
         suspicion = self._suspicions.get(node_id)
         if suspicion is not None and suspicion.life == life:
-            suspicion.word_at_s = now_s
+            suspicion.last_heard_s = now_s
 
     # ---- verdicts
 
@@ -405,7 +413,7 @@ class Suspicions:
             return
         parameters = self._parameters
         if not self._awareness.may_judge(now_s):
-            wait_s = self._awareness.judge_again_in_s(now_s) + parameters.last_chance_gap_s
+            wait_s = self._awareness.suspension_left_s(now_s) + parameters.last_chance_gap_s
             suspicion.chances_left = max(suspicion.chances_left, 1)
             self._out.arm(SUSPICION, node_id, now_s + wait_s)
         elif self._contacts.heard_within(node_id, parameters.contact_s, now_s):
@@ -417,7 +425,7 @@ class Suspicions:
         elif suspicion.chances_left > 0:
             suspicion.chances_left -= 1
             self._ping(member)
-            if suspicion.reach is None or now_s - suspicion.reach_at_s > REACH_KEPT_S:
+            if suspicion.reach is None or now_s - suspicion.reach_at_s > TCP_REPROBE_AFTER_S:
                 self._probe_reach(member)
             self._out.arm(SUSPICION, node_id, now_s + parameters.last_chance_gap_s)
         else:
@@ -454,8 +462,8 @@ class Suspicions:
     def _check_stalled(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
         is_gone = suspicion.reach in (ReachKind.SILENT, ReachKind.REFUSED)
         suspicion.silent_checks = suspicion.silent_checks + 1 if is_gone else 0
-        lasted_s = now_s - max(suspicion.since_s, suspicion.word_at_s)
-        share = 1.0 if suspicion.is_witness else STALLED_SHARE
+        lasted_s = now_s - max(suspicion.since_s, suspicion.last_heard_s)
+        share = 1.0 if suspicion.is_witness else NON_WITNESS_STALL_FACTOR
         longest_s = self._parameters.stalled_s * share
         if suspicion.silent_checks >= SILENT_CHECKS or lasted_s >= longest_s:
             self._counts.deaths += 1
@@ -504,7 +512,7 @@ class Suspicions:
         ping = Ping(self._out.next_sequence(), member.node_id)
         data = self._out.compose_to_member(member, ping)
         deadline_s = self._parameters.reach_timeout_s
-        self._out.add(ProbeReach(member.node_id, address_of(member), deadline_s, data))
+        self._out.add(StartTcpProbe(member.node_id, address_of(member), deadline_s, data))
 
     def _make_accusation(
         self, member: Member, state: MemberState, reach: ReachKind | None

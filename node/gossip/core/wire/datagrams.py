@@ -26,7 +26,7 @@ from dray.model import FactKey, FactVersion, MemberState, ReachKind
 from dray.names import NodeId
 from dray.node.gossip.core.facts.packing import FACT_NAME_BYTES_MAX
 from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, STREAM_MESSAGE_BYTES_MAX, Address
-from dray.node.gossip.core.members.rumours import INCARNATION_MAX, LIFE_MAX, SPREAD_STATES, Rumour
+from dray.node.gossip.core.members.rumours import GOSSIPED_STATES, INCARNATION_MAX, LIFE_MAX, Rumour
 from dray.node.gossip.core.wire.binary import CACHE_ITEMS_MAX, Malformed, Reader, WireError, Writer
 from dray.node.gossip.core.wire.messages import (
     BUCKETS,
@@ -34,7 +34,6 @@ from dray.node.gossip.core.wire.messages import (
     PIECES_MAX,
     PULL_ENTRIES_MAX,
     Ack,
-    Behind,
     Datagram,
     FactPiece,
     FactRange,
@@ -42,20 +41,21 @@ from dray.node.gossip.core.wire.messages import (
     MemberEntry,
     Message,
     Nack,
-    NotMe,
     Ping,
     PingRequest,
     Pull,
-    PullAnswer,
+    PullRequired,
+    PullResponse,
     Sender,
     SyncBuckets,
     SyncFacts,
     SyncMembers,
     Verify,
+    WrongTarget,
 )
 
 __all__ = [
-    "FORM",
+    "FORMAT_BYTE",
     "HEADER_BYTES",
     "decode",
     "decode_streamed",
@@ -64,10 +64,10 @@ __all__ = [
     "encode_rumour",
 ]
 
-FORM: Final = 0xD1
+FORMAT_BYTE: Final = 0xD1
 HEADER_BYTES: Final = 1 + 8 + 16 + 8
 NAME_BYTES_MAX: Final = 63  # a DNS label
-SIGNED_KEPT: Final = 2_048  # senders: one in a daemon, a whole cluster in a simulation
+HEADER_CACHE_SIZE: Final = 2_048  # senders: one in a daemon, a whole cluster in a simulation
 
 _U64_MAX: Final = 2**64 - 1
 _REACHES: Final = {0: None, **{reach.value: reach for reach in ReachKind}}
@@ -80,17 +80,17 @@ _KINDS: Final = (
     Ack,
     PingRequest,
     Nack,
-    NotMe,
+    WrongTarget,
     Verify,
     Gossip,
-    Behind,
+    PullRequired,
     SyncBuckets,
     SyncMembers,
     SyncFacts,
     Pull,
-    PullAnswer,
+    PullResponse,
 )
-_STREAMED: Final = (Pull, PullAnswer)  # never in a datagram
+_STREAMED: Final = (Pull, PullResponse)  # never in a datagram
 _KIND_OF: Final = {kind: number for number, kind in enumerate(_KINDS)}
 
 
@@ -116,11 +116,11 @@ def encode(
     return data
 
 
-@functools.lru_cache(SIGNED_KEPT)
+@functools.lru_cache(HEADER_CACHE_SIZE)
 def _encode_header(tag: bytes, sender: Sender) -> tuple[bytes, bytes]:
     """Return the encoded datagram header and sender block of a sender."""
     header = Writer()
-    header.fixed(FORM, 1)
+    header.fixed(FORMAT_BYTE, 1)
     header.raw(tag)
     header.id(sender.node_id)
     header.fixed(sender.life, 8)
@@ -138,7 +138,7 @@ def encode_rumour(rumour: Rumour) -> bytes:
     writer.id(rumour.node_id)
     writer.fixed(rumour.life, 8)
     writer.uvarint(rumour.incarnation)
-    writer.fixed(SPREAD_STATES.index(rumour.state), 1)
+    writer.fixed(GOSSIPED_STATES.index(rumour.state), 1)
     if rumour.state is MemberState.ALIVE:
         assert rumour.address is not None, "an ALIVE rumour says where the member is"
         writer.text(rumour.name, NAME_BYTES_MAX)
@@ -190,7 +190,7 @@ def _decode(data: bytes) -> Datagram | Malformed:
 
 
 def _read(reader: Reader) -> Datagram:
-    if reader.fixed(1) != FORM:
+    if reader.fixed(1) != FORMAT_BYTE:
         raise WireError("another form, or no gossip at all")
     tag = reader.raw(8)
     start = reader.raw(24)
@@ -220,18 +220,18 @@ def _write_body(writer: Writer, message: Message) -> None:
             writer.fixed(message.sequence, 4)
             writer.id(message.target)
             _write_address(writer, message.address)
-        case Nack() | NotMe():
+        case Nack() | WrongTarget():
             writer.fixed(message.sequence, 4)
         case Verify():
             writer.id(message.target)
             writer.fixed(message.life, 8)
             writer.uvarint(message.incarnation)
-        case Gossip() | Behind():
+        case Gossip() | PullRequired():
             pass
         case Pull():
             _write_id(writer, message.after)
             _write_entries(writer, message.entries)
-        case PullAnswer():
+        case PullResponse():
             _write_id(writer, message.until)
         case SyncBuckets():
             assert len(message.digests) == BUCKETS, f"{BUCKETS} digests, one a bucket"
@@ -251,18 +251,18 @@ def _read_body(kind: type[Message], reader: Reader) -> Message:
         return PingRequest(reader.fixed(4), NodeId(reader.id()), _read_address(reader))
     if kind is Nack:
         return Nack(reader.fixed(4))
-    if kind is NotMe:
-        return NotMe(reader.fixed(4))
+    if kind is WrongTarget:
+        return WrongTarget(reader.fixed(4))
     if kind is Verify:
         return Verify(
             NodeId(reader.id()), _read_boot_number(reader), reader.uvarint(INCARNATION_MAX)
         )
-    if kind is Behind:
-        return Behind()
+    if kind is PullRequired:
+        return PullRequired()
     if kind is Pull:
         return Pull(_read_id(reader), _read_entries(reader, PULL_ENTRIES_MAX))
-    if kind is PullAnswer:
-        return PullAnswer(_read_id(reader))
+    if kind is PullResponse:
+        return PullResponse(_read_id(reader))
     if kind is SyncBuckets:
         return SyncBuckets(_BUCKETS.unpack(reader.raw(_BUCKETS.size)))
     if kind is SyncMembers:
@@ -378,11 +378,11 @@ def _read_rumour(reader: Reader) -> Rumour:
     node_id, life = NodeId(reader.id()), _read_boot_number(reader)
     incarnation = reader.uvarint(INCARNATION_MAX)
     state = reader.fixed(1)
-    if state >= len(SPREAD_STATES):
+    if state >= len(GOSSIPED_STATES):
         raise WireError(f"there is no state {state}")
-    if SPREAD_STATES[state] is MemberState.LEFT:
+    if GOSSIPED_STATES[state] is MemberState.LEFT:
         return Rumour(node_id, life, incarnation, MemberState.LEFT)
-    if SPREAD_STATES[state] is not MemberState.ALIVE:
+    if GOSSIPED_STATES[state] is not MemberState.ALIVE:
         accuser, reach = _read_id(reader), reader.fixed(1)
         if reach not in _REACHES:
             raise WireError(f"there is no reach {reach}")
@@ -390,7 +390,7 @@ def _read_rumour(reader: Reader) -> Rumour:
             node_id,
             life,
             incarnation,
-            SPREAD_STATES[state],
+            GOSSIPED_STATES[state],
             accuser=accuser,
             reach=_REACHES[reach],
         )

@@ -21,7 +21,6 @@ __all__ = [
     "PIECE_BYTES_MAX",
     "PULL_ENTRIES_MAX",
     "Ack",
-    "Behind",
     "Datagram",
     "FactPiece",
     "FactRange",
@@ -29,16 +28,17 @@ __all__ = [
     "MemberEntry",
     "Message",
     "Nack",
-    "NotMe",
     "Ping",
     "PingRequest",
     "Pull",
-    "PullAnswer",
+    "PullRequired",
+    "PullResponse",
     "Sender",
     "SyncBuckets",
     "SyncFacts",
     "SyncMembers",
     "Verify",
+    "WrongTarget",
     "cluster_tag",
 ]
 
@@ -64,7 +64,7 @@ class Ping:
     """A direct probe, answered by an `Ack` with the same sequence.
 
     `target` is the member it is meant for; None: any node at this address (a seed). Another member
-    answers `NotMe`.
+    answers `WrongTarget`.
     """
 
     sequence: int
@@ -101,7 +101,7 @@ class Nack:
 
 
 @dataclass(frozen=True, slots=True)
-class NotMe:
+class WrongTarget:
     """The response to a `Ping` for another member: a different node now has this address."""
 
     sequence: int
@@ -117,7 +117,7 @@ class Verify:
 
 
 @dataclass(frozen=True, slots=True)
-class Behind:
+class PullRequired:
     """Tells a peer that it lacks too much state for datagrams and should pull over TCP."""
 
 
@@ -189,7 +189,7 @@ class Pull:
 
 
 @dataclass(frozen=True, slots=True)
-class PullAnswer:
+class PullResponse:
     """One chunk of a pull, covering the members up to `until`; None marks the last chunk."""
 
     until: NodeId | None
@@ -214,15 +214,15 @@ Message: TypeAlias = (
     | Ack
     | PingRequest
     | Nack
-    | NotMe
+    | WrongTarget
     | Verify
     | Gossip
-    | Behind
+    | PullRequired
     | SyncBuckets
     | SyncMembers
     | SyncFacts
     | Pull
-    | PullAnswer
+    | PullResponse
 )
 
 

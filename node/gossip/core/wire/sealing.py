@@ -38,27 +38,27 @@ from dray.errors import InvalidRequest
 from dray.model import GossipKey
 from dray.names import ClusterId, id_bytes
 from dray.node.gossip.core.wire.binary import Malformed
-from dray.node.gossip.core.wire.datagrams import FORM, HEADER_BYTES
+from dray.node.gossip.core.wire.datagrams import FORMAT_BYTE, HEADER_BYTES
 from dray.node.gossip.core.wire.messages import cluster_tag
 
-__all__ = ["KEYS_MAX", "SALT_BYTES", "SEAL_BYTES", "Opened", "Sealer"]
+__all__ = ["KEYS_MAX", "SALT_BYTES", "SEAL_BYTES", "Decrypted", "Sealer"]
 
 KEYS_MAX: Final = 8  # of one keyring: two during a rotation, and room for a stuck one
 KEY_BYTES: Final = 32
 KEY_ID_MAX: Final = 255
 SALT_BYTES: Final = 4
 SENDERS_MAX: Final = 4_096  # whose counters and ciphers are remembered; the longest silent go first
-WINDOW: Final = 1_024  # datagrams that may overtake one another
+REPLAY_WINDOW: Final = 1_024  # datagrams that may overtake one another
 
 _SEALED_FORM: Final = 0xD2
 _PREFIX: Final = struct.Struct(">BBQ4s")  # key id, sender's primary key id, counter, salt
 _KEY_IDS_BYTES: Final = 2
 _TAG_BYTES: Final = 16
 SEAL_BYTES: Final = _PREFIX.size + _TAG_BYTES
-_MASK: Final = (1 << WINDOW) - 1
+_MASK: Final = (1 << REPLAY_WINDOW) - 1
 
 
-class Opened(NamedTuple):
+class Decrypted(NamedTuple):
     """A decrypted message, and the id of its sender's primary key."""
 
     plain: bytes
@@ -77,10 +77,10 @@ class _ReplayWindow:
         """Return whether a counter is new, and remember it."""
         ahead = counter - self.highest
         if ahead > 0:
-            self.seen = ((self.seen << min(ahead, WINDOW)) | 1) & _MASK
+            self.seen = ((self.seen << min(ahead, REPLAY_WINDOW)) | 1) & _MASK
             self.highest = counter
             return True
-        if -ahead >= WINDOW or self.seen >> -ahead & 1:
+        if -ahead >= REPLAY_WINDOW or self.seen >> -ahead & 1:
             return False
         self.seen |= 1 << -ahead
         return True
@@ -147,7 +147,7 @@ class Sealer:
         sealed = cipher.encrypt(nonce, plain[HEADER_BYTES:], self._associated_data(header, prefix))
         return header + prefix + sealed
 
-    def open(self, sealed: bytes) -> Opened | Malformed:
+    def open(self, sealed: bytes) -> Decrypted | Malformed:
         """Return the message that was sealed, or why it is to be dropped. Never raises."""
         body_at = HEADER_BYTES + _PREFIX.size
         if len(sealed) < body_at + _TAG_BYTES or sealed[0] != _SEALED_FORM:
@@ -169,7 +169,7 @@ class Sealer:
             self._cache_cipher(key_id, header, cipher)
         if not self._is_new(header, counter):
             return Malformed("it was received before")
-        return Opened(bytes((FORM,)) + header[1:] + plain, primary)
+        return Decrypted(bytes((FORMAT_BYTE,)) + header[1:] + plain, primary)
 
     def _associated_data(self, header: bytes, prefix: bytes) -> bytes:
         return self._cluster + header + prefix[:_KEY_IDS_BYTES]

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from dray.model import NetworkSpec, ProjectParts, TaskTemplate
 from dray.node.network.core.table.state import Entries, Entry, TableState, network_name
 
-__all__ = ["LocalTask", "hardware_address", "local_entries", "local_task"]
+__all__ = ["LocalTask", "derive_mac_address", "local_entries", "local_task"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ class LocalTask:
     may_leave: bool
 
 
-def hardware_address(address: str) -> str:
+def derive_mac_address(address: str) -> str:
     """Derive a MAC address from an IPv4 address, as Docker does."""
     return "02:42:" + ":".join(f"{byte:02x}" for byte in ipaddress.IPv4Address(address).packed)
 
@@ -54,7 +54,7 @@ def local_task(address: str, template: TaskTemplate, parts: ProjectParts) -> Loc
         (attachment.mac_address for attachment in template.networks if attachment.mac_address), ""
     )
     return LocalTask(
-        address, (mac or hardware_address(address)).lower(), tuple(sorted(names)), may_leave
+        address, (mac or derive_mac_address(address)).lower(), tuple(sorted(names)), may_leave
     )
 
 

@@ -4,7 +4,7 @@ The same rule as for DNS decides which are usable (`node/core/usable_endpoints.p
 index in the service's backend list. An endpoint keeps its index when others come and go, and the
 last one moves into a freed index, so one change touches few elements. In a canary update, endpoints
 are repeated according to their revision's traffic share. With session affinity the indexes are
-`STICKY_PLACES` client buckets, assigned by rendezvous hashing: when an endpoint is removed, only
+`AFFINITY_BUCKETS` client buckets, assigned by rendezvous hashing: when an endpoint is removed, only
 its own clients move.
 """
 
@@ -25,20 +25,20 @@ from dray.model import (
 )
 from dray.node.core.usable_endpoints import Standing, has_ready, select, standing, weighted
 from dray.node.network.core.table.ruleset import (
-    PLACES_MAX,
-    STATICS,
-    STICKY_PLACES,
+    AFFINITY_BUCKETS,
+    BACKENDS_MAX,
+    STATICS_SET,
     Layout,
-    pick_name,
-    place_name,
+    backend_map_name,
+    picker_chain_name,
 )
 from dray.node.network.core.table.state import Entries, Entry, network_name
 
 __all__ = [
     "PROTOCOLS",
-    "HeldPort",
+    "NodePort",
     "ServiceTable",
-    "arranged",
+    "arrange_backends",
     "flow_addresses",
     "host_entries",
     "membership_entries",
@@ -51,7 +51,7 @@ PROTOCOLS: Final = {PortProtocol.TCP: "tcp", PortProtocol.UDP: "udp"}  # SCTP is
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class HeldPort:
+class NodePort:
     """A published port on the node that forwards to containers.
 
     Attributes:
@@ -83,7 +83,7 @@ class ServiceTable:
 def service_table(
     facts: ServiceFacts,
     views: Sequence[EndpointView],
-    ports: Iterable[HeldPort],
+    ports: Iterable[NodePort],
     layout: Layout,
     places: tuple[str, ...] = (),
 ) -> ServiceTable:
@@ -104,7 +104,7 @@ def service_table(
     shares = {view.endpoint.address: view.endpoint.share for view in used}
     if all(share is None for share in shares.values()):
         usable = list(dict.fromkeys(usable))  # on the stack of one machine they have one address
-    arrangement = arranged(places, usable[:PLACES_MAX])
+    arrangement = arrange_backends(places, usable[:BACKENDS_MAX])
     targets = _assign_buckets(arrangement, shares) if facts.affinity else arrangement
     entries: dict[Entry, str] = {}
     if facts.vip and ":" not in facts.vip:
@@ -121,7 +121,7 @@ def service_table(
     return ServiceTable(arrangement, entries)
 
 
-def service_keys(facts: ServiceFacts | None, ports: Iterable[HeldPort]) -> frozenset[Entry]:
+def service_keys(facts: ServiceFacts | None, ports: Iterable[NodePort]) -> frozenset[Entry]:
     """Return the entries that packets for a service match: its addresses and its ports."""
     keys = {_port_key(port.protocol, port.host_ip, port.number) for port in ports}
     if facts is not None:
@@ -130,13 +130,13 @@ def service_keys(facts: ServiceFacts | None, ports: Iterable[HeldPort]) -> froze
     return frozenset(Entry(f"{family}s", key) for family, key in keys)
 
 
-def host_entries(held: Iterable[tuple[HeldPort, str]]) -> Entries:
+def host_entries(held: Iterable[tuple[NodePort, str]]) -> Entries:
     """Return the entries for ports in host mode, which lead to this node's tasks.
 
     Args:
         held: Ports, each with the address of a task of this node that takes connections on it.
     """
-    addresses: dict[HeldPort, list[str]] = {}
+    addresses: dict[NodePort, list[str]] = {}
     for port, address in held:
         addresses.setdefault(port, []).append(address)
     entries: dict[Entry, str] = {}
@@ -166,7 +166,7 @@ def membership_entries(
     entries: dict[Entry, str] = {}
     vip = facts.vip if facts is not None else ""
     for network, address in facts.static if facts is not None else ():
-        entries[Entry(STATICS, address)] = ""
+        entries[Entry(STATICS_SET, address)] = ""
         if network in networks:
             entries[Entry(network_name(network), address)] = ""
     for view in views:
@@ -203,7 +203,7 @@ def flow_addresses(views: Iterable[EndpointView], layout: Layout) -> frozenset[s
     )
 
 
-def arranged(places: Sequence[str], usable: Sequence[str]) -> tuple[str, ...]:
+def arrange_backends(places: Sequence[str], usable: Sequence[str]) -> tuple[str, ...]:
     """Return the backend list for the usable addresses, moving as few as possible."""
     left = Counter(usable)
     kept: list[str | None] = []
@@ -236,14 +236,16 @@ def _assign_buckets(addresses: Sequence[str], shares: Mapping[str, int | None]) 
     new = tuple(address for address in unique if shares.get(address) is not None)
     old = tuple(address for address in unique if shares.get(address) is None)
     percent = min((shares[address] or 0 for address in new), default=0)
-    count = 0 if not new else max(1, round(STICKY_PLACES * percent / 100))
-    first = sorted(range(STICKY_PLACES), key=lambda bucket: _rendezvous_score("", bucket))[:count]
+    count = 0 if not new else max(1, round(AFFINITY_BUCKETS * percent / 100))
+    first = sorted(range(AFFINITY_BUCKETS), key=lambda bucket: _rendezvous_score("", bucket))[
+        :count
+    ]
     return tuple(
         max(
             (new if bucket in first else old) or unique,
             key=lambda candidate: _rendezvous_score(candidate, bucket),
         )
-        for bucket in range(STICKY_PLACES)
+        for bucket in range(AFFINITY_BUCKETS)
     )
 
 
@@ -251,10 +253,10 @@ def _rendezvous_score(address: str, bucket: int) -> bytes:
     return hashlib.blake2b(f"{bucket} {address}".encode(), digest_size=8).digest()
 
 
-def published_ports(facts: ServiceFacts) -> tuple[HeldPort, ...]:
+def published_ports(facts: ServiceFacts) -> tuple[NodePort, ...]:
     """Return the ports of a service in ingress mode, which every node publishes."""
     return tuple(
-        HeldPort(protocol, port.host_ip, port.published, port.target)
+        NodePort(protocol, port.host_ip, port.published, port.target)
         for port in facts.published
         if port.mode is PublishMode.INGRESS and port.published and ":" not in port.host_ip
         if (protocol := PROTOCOLS.get(port.protocol)) is not None
@@ -279,8 +281,8 @@ def _family_entries(
 ) -> dict[Entry, str]:
     if not targets:
         return {}
-    pick = pick_name(family, len(targets), is_sticky=is_sticky)
+    pick = picker_chain_name(family, len(targets), is_sticky=is_sticky)
     entries = {Entry(f"{family}s", key): f"goto {pick}"}
     for place, target in enumerate(targets):
-        entries[Entry(place_name(family, place), key)] = target
+        entries[Entry(backend_map_name(family, place), key)] = target
     return entries

@@ -12,7 +12,12 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from dray.node.network.core.table.ruleset import FAMILIES, STATICS, pick_name, place_name
+from dray.node.network.core.table.ruleset import (
+    FAMILIES,
+    STATICS_SET,
+    backend_map_name,
+    picker_chain_name,
+)
 from dray.node.network.core.table.state import Entries, Entry
 
 __all__ = ["PreviousTable"]
@@ -38,7 +43,7 @@ class PreviousTable:
         self._members = {
             Entry(name, key): ""
             for name, elements in sets.items()
-            if name in ("known", STATICS) or name.startswith("net_")
+            if name in ("known", STATICS_SET) or name.startswith("net_")
             for key in elements
         }
         self._targets: dict[Entry, _Target] = {}
@@ -46,7 +51,7 @@ class PreviousTable:
             for key, verdict in sets.get(f"{family}s", {}).items():
                 pick = re.fullmatch(rf"goto {family}_(pick|stick)_(\d+)", verdict)
                 places = [
-                    sets.get(place_name(family, place), {}).get(key, "")
+                    sets.get(backend_map_name(family, place), {}).get(key, "")
                     for place in range(int(pick[2]) if pick else 0)
                 ]
                 if pick and all(places):
@@ -58,9 +63,9 @@ class PreviousTable:
         entries: dict[Entry, str] = dict(self._members)
         for entry, target in self._targets.items():
             family, count = entry.name.removesuffix("s"), len(target.places)
-            entries[entry] = f"goto {pick_name(family, count, is_sticky=target.is_sticky)}"
+            entries[entry] = f"goto {picker_chain_name(family, count, is_sticky=target.is_sticky)}"
             for place, backend in enumerate(target.places):
-                entries[Entry(place_name(family, place), entry.key)] = backend
+                entries[Entry(backend_map_name(family, place), entry.key)] = backend
         return entries
 
     def addresses(self) -> frozenset[str]:

@@ -32,39 +32,39 @@ from dray.node.network.core.ipam import gateway
 from dray.ports import TUNNEL_PORT
 
 __all__ = [
-    "ARRIVED",
+    "AFFINITY_BUCKETS",
+    "ARRIVED_SET",
+    "BACKENDS_MAX",
+    "BASE_CHAINS",
     "BRIDGE",
     "FAMILIES",
-    "PLACES_MAX",
-    "SKELETON_CHAINS",
-    "STATICS",
-    "STICKY_PLACES",
+    "STATICS_SET",
     "TABLE",
     "TUNNEL",
     "Layout",
-    "group_structure",
-    "network_structure",
-    "pick_name",
+    "backend_map_name",
+    "conntrack_timeout_commands",
+    "group_chain_commands",
+    "network_set_commands",
     "pick_structure",
-    "place_name",
+    "picker_chain_name",
     "place_structure",
     "skeleton",
-    "tracking_timeouts",
 ]
 
 TABLE: Final = "dray"
 BRIDGE: Final = "dray0"
 TUNNEL: Final = "dray-vx"
-STATICS: Final = "statics"  # the set of services' addresses from Compose files
-ARRIVED: Final = "arrived"
-SKELETON_CHAINS: Final = frozenset(
+STATICS_SET: Final = "statics"  # the set of services' addresses from Compose files
+ARRIVED_SET: Final = "arrived"
+BASE_CHAINS: Final = frozenset(
     {
         "balance", "deny", "forward", "inbound", "input", "out", "outbound", "output", "post",
         "pre", "raw", "raw_inside", "raw_lo", "raw_out", "raw_tunnel", "refuse", "sleeping",
     }
 )  # fmt: skip
-PLACES_MAX: Final = 1_024  # balanced endpoints of one service
-STICKY_PLACES: Final = 64  # buckets of clients of a service with session affinity
+BACKENDS_MAX: Final = 1_024  # balanced endpoints of one service
+AFFINITY_BUCKETS: Final = 64  # buckets of clients of a service with session affinity
 _STICKY_SEED: Final = 0x64726179  # the same on all nodes, so that they pick the same endpoint
 
 # By family: type of the key, the packet's key, type of the value, a match that must come first.
@@ -148,14 +148,14 @@ def skeleton(layout: Layout) -> list[str]:
 
 
 def _set_declarations() -> list[str]:
-    addresses = ("peers", "gateways", "known", "egress", STATICS)
+    addresses = ("peers", "gateways", "known", "egress", STATICS_SET)
     return [
         *(f"set {name} {{ type ipv4_addr; }}" for name in addresses),
         # For scale to zero: `watched` has containers that may sleep, `held` those that accept no
-        # connections now, and `ARRIVED` those that a client has connected to.
+        # connections now, and `ARRIVED_SET` those that a client has connected to.
         "set watched { type ipv4_addr; }",
         "set held { type ipv4_addr; }",
-        f"set {ARRIVED} {{ type ipv4_addr; size 65535; flags dynamic; }}",
+        f"set {ARRIVED_SET} {{ type ipv4_addr; size 65535; flags dynamic; }}",
         "set sources { type ipv4_addr . ether_addr; }",
         "set selves { type ipv4_addr . ipv4_addr; }",
         "map locals { type ipv4_addr : verdict; }",
@@ -191,7 +191,7 @@ def _filter_chains(layout: Layout) -> list[str]:
         "ip saddr . ether saddr != @sources drop",
         f'oifname "{TUNNEL}" accept',  # the destination's node decides
         f"ip daddr {cluster} goto deny",  # no node has that address
-        f"ip daddr @{STATICS} goto deny",  # of another network, or without endpoints
+        f"ip daddr @{STATICS_SET} goto deny",  # of another network, or without endpoints
         *(f"ip daddr @peers {closed} goto deny" for closed in _closed_port_matches(layout)),
         "ip saddr @egress accept",
         "goto deny",
@@ -275,14 +275,14 @@ def _nat_chains(layout: Layout) -> list[str]:
         "chain pre {",
         "type nat hook prerouting priority -105; policy accept;",
         f'iifname "{BRIDGE}" ip daddr {layout.vip_range_cidr} ip saddr vmap @askers',
-        f'iifname "{BRIDGE}" ip daddr @{STATICS} ip saddr vmap @askers',
+        f'iifname "{BRIDGE}" ip daddr @{STATICS_SET} ip saddr vmap @askers',
         *published,
         "}",
         # `post` never sees what a container on this bridge sends to one that sleeps: where bridges
         # pass packets to nftables (`br_netfilter`), the hardware address is asked for before that.
         "chain sleeping {",
         "type filter hook prerouting priority -90; policy accept;",
-        f"ct state new ip daddr @watched add @{ARRIVED} {{ ip daddr }}",
+        f"ct state new ip daddr @watched add @{ARRIVED_SET} {{ ip daddr }}",
         "ct state new ip daddr @held drop",
         "}",
         "chain out {",
@@ -293,7 +293,7 @@ def _nat_chains(layout: Layout) -> list[str]:
         "chain post {",
         "type nat hook postrouting priority 95; policy accept;",
         # Only a connection's first packet comes here. A dropped one is sent again by its sender.
-        f"ip daddr @watched add @{ARRIVED} {{ ip daddr }}",
+        f"ip daddr @watched add @{ARRIVED_SET} {{ ip daddr }}",
         "ip daddr @held drop",
         # A container that reaches itself through a VIP would drop packets from its own address.
         f"ip saddr . ip daddr @selves ct status dnat snat to {layout.gateway}",
@@ -309,10 +309,10 @@ def _nat_chains(layout: Layout) -> list[str]:
 def _is_published(layout: Layout) -> str:
     """Return the match of packets to published ports, in contrast to services' addresses."""
     original = "ct original ip daddr"
-    return f"{original} != {layout.vip_range_cidr} {original} != @{STATICS}"
+    return f"{original} != {layout.vip_range_cidr} {original} != @{STATICS_SET}"
 
 
-def tracking_timeouts(layout: Layout, timeouts_s: Mapping[str, int]) -> list[str]:
+def conntrack_timeout_commands(layout: Layout, timeouts_s: Mapping[str, int]) -> list[str]:
     """Return the commands that shorten how long ended connections of containers are tracked.
 
     The kernel's default is two minutes. When a container ends, Docker deletes the entries of its
@@ -332,7 +332,7 @@ def tracking_timeouts(layout: Layout, timeouts_s: Mapping[str, int]) -> list[str
     published = f"ct status dnat {_is_published(layout)}"
     matches = (
         ("pre", to_cluster),
-        ("pre", f"ip daddr @{STATICS}"),
+        ("pre", f"ip daddr @{STATICS_SET}"),
         ("out", to_cluster),
         ("post", f"ip saddr {layout.range_cidr} {published}"),
         ("post", f'oifname "{BRIDGE}" {published}'),
@@ -349,7 +349,7 @@ def tracking_timeouts(layout: Layout, timeouts_s: Mapping[str, int]) -> list[str
     ]
 
 
-def place_name(family: str, place: int) -> str:
+def backend_map_name(family: str, place: int) -> str:
     """Return the name of the map that holds the endpoints at one backend index."""
     return f"{family}_{place}"
 
@@ -357,7 +357,7 @@ def place_name(family: str, place: int) -> str:
 def place_structure(family: str, place: int) -> list[str]:
     """Return the commands that add the map and chain for one backend index of a family."""
     key, packet, value, guard = FAMILIES[family]
-    name = place_name(family, place)
+    name = backend_map_name(family, place)
     kind = "ip" if " . " in value else ""
     return [
         f"add map ip {TABLE} {name} {{ type {key} : {value}; }}",
@@ -368,14 +368,14 @@ def place_structure(family: str, place: int) -> list[str]:
     ]
 
 
-def pick_name(family: str, places: int, *, is_sticky: bool) -> str:
+def picker_chain_name(family: str, places: int, *, is_sticky: bool) -> str:
     """Return the name of the chain that picks one of `places` backends."""
     return f"{family}_{'stick' if is_sticky else 'pick'}_{places}"
 
 
 def pick_structure(family: str, places: int, *, is_sticky: bool) -> list[str]:
     """Return the commands that add the chain that picks one of `places` backends."""
-    name = pick_name(family, places, is_sticky=is_sticky)
+    name = picker_chain_name(family, places, is_sticky=is_sticky)
     index = (
         f"jhash ip saddr mod {places} seed {_STICKY_SEED:#x}"
         if is_sticky
@@ -390,12 +390,12 @@ def pick_structure(family: str, places: int, *, is_sticky: bool) -> list[str]:
     ]
 
 
-def network_structure(name: str) -> list[str]:
+def network_set_commands(name: str) -> list[str]:
     """Return the commands that add the set of a Compose network's addresses."""
     return [f"add set ip {TABLE} {name} {{ type ipv4_addr; }}"]
 
 
-def group_structure(name: str, networks: tuple[str, ...]) -> list[str]:
+def group_chain_commands(name: str, networks: tuple[str, ...]) -> list[str]:
     """Return the commands that add the chain for containers on these networks.
 
     Args:

@@ -20,8 +20,8 @@ from dray.node.network.core.table.ruleset import (
     FAMILIES,
     TABLE,
     Layout,
-    group_structure,
-    network_structure,
+    group_chain_commands,
+    network_set_commands,
     pick_structure,
     place_structure,
     skeleton,
@@ -214,9 +214,9 @@ class TableState:
         }
         networks = {n for n in names if n.startswith("net_")}
         networks |= {n for target in targets for n in self._groups.get(target, ())}
-        structures = [(name, network_structure(name)) for name in sorted(networks)]
+        structures = [(name, network_set_commands(name)) for name in sorted(networks)]
         structures += [
-            (target, group_structure(target, self._groups[target]))
+            (target, group_chain_commands(target, self._groups[target]))
             for target in sorted(targets & self._groups.keys())
         ]
         picks = [_parse_picker_name(target) for target in sorted(targets - self._groups.keys())]
@@ -242,7 +242,7 @@ def _parse_picker_name(name: str) -> tuple[str, int, bool]:
 
 
 def _parse_backend_map_name(name: str) -> tuple[str, int] | None:
-    """Return the arguments of `place_name`; None: it is another set."""
+    """Return the arguments of `backend_map_name`; None: it is another set."""
     family, _, place = name.partition("_")
     return (family, int(place)) if family in FAMILIES else None
 

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, TypeAlias
 
 from dray.model import Health, ResourceLimits, string_map
-from dray.node.runtime.core.last_output import check_failure
+from dray.node.runtime.core.last_output import describe_check_failure
 from dray.node.runtime.docker.core.create_request import LABEL_TASK_VOLUMES, identity_from_labels
 from dray.node.runtime.interface import (
     Container,
@@ -137,7 +137,7 @@ def _parse_health(health_state: Answer) -> tuple[Health, str]:
     exit_code, output = ran[-1].get("ExitCode", -1), str(ran[-1].get("Output") or "")
     if exit_code == 0:  # also after `docker pause`, which marks it unhealthy until the next check
         return Health.HEALTHY, ""
-    return Health.UNHEALTHY, check_failure(exit_code, output)
+    return Health.UNHEALTHY, describe_check_failure(exit_code, output)
 
 
 def health_from_list(entry: Answer) -> Health:

@@ -1,7 +1,7 @@
 """Translates a container request into the body of Docker's `POST /containers/create`.
 
 `create_body` maps a `ContainerRequest` to the body of `POST /containers/create`. Each field of the
-spec is mapped, listed in `HONOURED_ELSEWHERE`, or refused with a reason. Docker ignores fields that
+spec is mapped, listed in `HANDLED_ELSEWHERE`, or refused with a reason. Docker ignores fields that
 it does not know, so values that the engine's API version does not support are refused here.
 """
 
@@ -40,7 +40,7 @@ from dray.node.runtime.interface import (
 
 __all__ = [
     "API_OLDEST",
-    "HONOURED_ELSEWHERE",
+    "HANDLED_ELSEWHERE",
     "LABEL_CLUSTER_ID",
     "LABEL_TASK_VOLUMES",
     "ApiVersion",
@@ -83,7 +83,7 @@ _RECURSIVE: Final = frozenset({"", "enabled", "disabled", "writable", "readonly"
 Json: TypeAlias = "bool | int | float | str | Sequence[Json] | Mapping[str, Json] | None"
 Fields: TypeAlias = dict[str, Json]
 
-HONOURED_ELSEWHERE: Final[Mapping[str, str]] = MappingProxyType(
+HANDLED_ELSEWHERE: Final[Mapping[str, str]] = MappingProxyType(
     {
         "image.pull_policy": "Runtime.pull",
         "image.pull_refresh_after_s": "Runtime.pull",

@@ -12,7 +12,7 @@ from typing import Final
 
 from dray.node.runtime.interface import Refusal, Refused
 
-__all__ = ["MESSAGE_LENGTH_MAX", "one_line", "refused", "refused_pull"]
+__all__ = ["MESSAGE_LENGTH_MAX", "classify_pull_error", "one_line", "refused"]
 
 MESSAGE_LENGTH_MAX: Final = 500
 _BAD_REQUEST: Final = 400
@@ -125,7 +125,7 @@ def refused(status: int, message: str, *, container_id: str = "") -> Refused:
     return Refused(Refusal.INVALID if status == _BAD_REQUEST else Refusal.OTHER, text)
 
 
-def refused_pull(status: int, message: str) -> Refused:
+def classify_pull_error(status: int, message: str) -> Refused:
     """Classify the failure of a pull.
 
     Args:

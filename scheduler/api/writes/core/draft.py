@@ -1,4 +1,4 @@
-"""Defines the context of an API write (`Call`), and its uncommitted transaction (`Draft`)."""
+"""Defines an API write's context (`WriteContext`) and uncommitted transaction (`Draft`)."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.staging import Claim
 from dray.scheduler.store.interface import Compare, Operation, Put
 
-__all__ = ["Call", "Draft", "check_revision"]
+__all__ = ["Draft", "WriteContext", "check_revision"]
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class WriteContext:
     """The context that every write is drafted with.
 
     Attributes:

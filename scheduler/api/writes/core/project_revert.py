@@ -18,10 +18,10 @@ from dray.model import (
     VolumeLoss,
 )
 from dray.names import check_project_name
-from dray.revisions import has_served, restored
+from dray.revisions import has_served, rollback_spec
 from dray.scheduler.api.core.lookup import find_project, revisions_of
-from dray.scheduler.api.writes.core.draft import Call, Draft
-from dray.scheduler.api.writes.core.projects import Wanted, apply_project
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.scheduler.api.writes.core.projects import ApplyRequest, apply_project
 from dray.scheduler.store.core.records import ServiceUndo
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ChangeKind, RevertProjectResponse, ServiceChange
@@ -29,7 +29,7 @@ from dray.views import ChangeKind, RevertProjectResponse, ServiceChange
 __all__ = ["revert_project"]
 
 
-def revert_project(snapshot: Snapshot, project: str, call: Call) -> Draft:
+def revert_project(snapshot: Snapshot, project: str, call: WriteContext) -> Draft:
     """Undo the last apply of a project, completely or not at all.
 
     Raises:
@@ -46,7 +46,7 @@ def revert_project(snapshot: Snapshot, project: str, call: Call) -> Draft:
     targets = {entry.service: _revert_target(snapshot, project, entry) for entry in entries}
     specs = tuple(_reverted_spec(snapshot, entry, targets[entry.service]) for entry in entries)
     created = (entry.service for entry in undo.services if not entry.service_revision)
-    wanted = Wanted(
+    wanted = ApplyRequest(
         replace(undo.parts, services=specs),
         undo.contents,
         is_partial=True,
@@ -113,6 +113,6 @@ def _reverted_spec(snapshot: Snapshot, entry: ServiceUndo, target: ServiceRecord
     newest = snapshot.services.get(ServiceKey(target.project, entry.service))
     if newest is None:
         return replace(target.spec, dray=replace(target.spec.dray, volume_loss=VolumeLoss.WAIT))
-    spec, mode = restored(target.spec, newest.spec), newest.spec.mode
+    spec, mode = rollback_spec(target.spec, newest.spec), newest.spec.mode
     keeps_replicas = mode.replicas != entry.replicas or spec.is_stopped
     return spec.scaled(mode.replicas) if keeps_replicas and spec.mode.kind is mode.kind else spec

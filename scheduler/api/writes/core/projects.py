@@ -28,7 +28,7 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.names import check_project_name
-from dray.revisions import restored, revert_target
+from dray.revisions import revert_target, rollback_spec
 from dray.scheduler.api.core.changes import service_changes
 from dray.scheduler.api.core.lookup import (
     find_project,
@@ -38,15 +38,23 @@ from dray.scheduler.api.core.lookup import (
     services_of,
 )
 from dray.scheduler.api.core.outcomes import Outcomes
-from dray.scheduler.api.writes.core.draft import Call, Draft, check_revision
-from dray.scheduler.api.writes.core.rules.checks import REPLICAS_MAX, check_project, check_room
-from dray.scheduler.api.writes.core.rules.contents import without_bytes
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.api.writes.core.rules.autoscaled_replicas import (
+    check_autoscale_bounds,
+    services_with_current_replicas,
+    with_current_replicas,
+)
+from dray.scheduler.api.writes.core.rules.checks import (
+    REPLICAS_MAX,
+    check_project,
+    check_replica_capacity,
+)
+from dray.scheduler.api.writes.core.rules.contents import without_services_and_contents
 from dray.scheduler.api.writes.core.rules.full_names import check_full_names
 from dray.scheduler.api.writes.core.rules.image_pins import with_pins
-from dray.scheduler.api.writes.core.rules.published_ports import with_ports
-from dray.scheduler.api.writes.core.rules.scaled import as_scaled, check_scale, project_as_scaled
+from dray.scheduler.api.writes.core.rules.published_ports import assign_published_ports
 from dray.scheduler.api.writes.core.rules.undo import undo_of
-from dray.scheduler.api.writes.core.rules.volumes import with_volumes
+from dray.scheduler.api.writes.core.rules.volumes import resolve_volume_names
 from dray.scheduler.api.writes.core.transaction import ReplyMaker, ServiceEdit, project_draft
 from dray.scheduler.store.core.keys import project_key
 from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict
@@ -63,7 +71,7 @@ from dray.views import (
 )
 
 __all__ = [
-    "Wanted",
+    "ApplyRequest",
     "apply_project",
     "has_failed",
     "remove_project",
@@ -81,7 +89,7 @@ _ABANDONED_ROLLOUT_STATES: Final = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class ApplyRequest:
     """The arguments of an apply.
 
     Attributes:
@@ -107,7 +115,7 @@ class Wanted:
 
 
 def apply_project(
-    snapshot: Snapshot, wanted: Wanted, call: Call, reply_of: ReplyMaker | None = None
+    snapshot: Snapshot, wanted: ApplyRequest, call: WriteContext, reply_of: ReplyMaker | None = None
 ) -> Draft:
     """Draft the apply of a project; `reply_of` builds a response other than an apply's.
 
@@ -121,11 +129,11 @@ def apply_project(
     requested_networks = {network.key for network in wanted.spec.networks}
     wanted = _complete_partial_apply(record, wanted, before, others)
     check_project(_without_old_options(wanted.spec, requested_networks), before)
-    check_room(snapshot, project, wanted.spec.services)
+    check_replica_capacity(snapshot, project, wanted.spec.services)
     check_full_names(snapshot, wanted.spec)
     _refuse_removing(record)
-    services = tuple(project_as_scaled(with_pins(wanted.spec, before), before))
-    spec = with_volumes(snapshot, dataclasses.replace(wanted.spec, services=services))
+    services = tuple(services_with_current_replicas(with_pins(wanted.spec, before), before))
+    spec = resolve_volume_names(snapshot, dataclasses.replace(wanted.spec, services=services))
     absent = before.keys() - {service.name for service in spec.services}
     removed = (
         absent
@@ -184,10 +192,10 @@ def _without_old_options(
 
 def _complete_partial_apply(
     record: ProjectRecord | None,
-    wanted: Wanted,
+    wanted: ApplyRequest,
     before: Mapping[str, ServiceRecord],
     others: Iterable[ServiceSpec],
-) -> Wanted:
+) -> ApplyRequest:
     """Return a partial apply merged with the rest of the stored project and its contents.
 
     Args:
@@ -236,7 +244,7 @@ def _complete_partial_apply(
 
 
 def _refuse_removal_in_use(
-    wanted: Wanted, services: Iterable[ServiceSpec], *, is_for_long: bool
+    wanted: ApplyRequest, services: Iterable[ServiceSpec], *, is_for_long: bool
 ) -> None:
     for section, used in _used_entries(services).items():
         if in_use := sorted(_removed_in_section(wanted, section) & used.keys()):
@@ -249,7 +257,7 @@ def _refuse_removal_in_use(
             )
 
 
-def _removed_in_section(wanted: Wanted, section: str) -> frozenset[str]:
+def _removed_in_section(wanted: ApplyRequest, section: str) -> frozenset[str]:
     """Return the names that the apply removes from a section."""
     parts = (path.partition(".") for path in wanted.removed)
     return frozenset(name for path_section, _, name in parts if path_section == section)
@@ -296,7 +304,7 @@ def _prepare_services(
         )
         if service.name in before
         else service
-        for service in with_ports(snapshot, spec.name, spec.services)
+        for service in assign_published_ports(snapshot, spec.name, spec.services)
     }
 
 
@@ -313,7 +321,9 @@ def _diff_services(
         old = _comparable(
             record.spec, (service.spec for service in before.values()), record.contents
         )
-    return service_changes(old, _comparable(without_bytes(spec), asked.values(), contents))
+    return service_changes(
+        old, _comparable(without_services_and_contents(spec), asked.values(), contents)
+    )
 
 
 def _comparable(
@@ -411,7 +421,7 @@ def _has_same_task_spec(service: ServiceSpec, old: ServiceSpec) -> bool:
     return dataclasses.replace(service.task, restart=old.task.restart) == old.task
 
 
-def _specs_in_use(snapshot: Snapshot, project: str, call: Call) -> list[ServiceSpec]:
+def _specs_in_use(snapshot: Snapshot, project: str, call: WriteContext) -> list[ServiceSpec]:
     """Return the specs that the project's tasks run now, or may be rolled back to."""
     services = services_of(snapshot, project, with_runs=True)
     specs = [record.spec for record in services.values()]
@@ -437,7 +447,7 @@ def _merge_project_spec(
 
     Old volumes stay only if some services are kept; `down --volumes` removes a project's volumes.
     """
-    new = without_bytes(spec)
+    new = without_services_and_contents(spec)
     if record is None:
         return new
     old, tasks = record.spec, [other.task for other in others]
@@ -477,7 +487,7 @@ def _merged_contents(
 
 
 def remove_project(
-    snapshot: Snapshot, project: str, call: Call, *, remove_volumes: bool, tasks: int = 0
+    snapshot: Snapshot, project: str, call: WriteContext, *, remove_volumes: bool, tasks: int = 0
 ) -> Draft:
     """Remove all services of a project; its record is deleted when its last task has stopped.
 
@@ -511,7 +521,7 @@ def remove_project(
 
 
 def scale_services(
-    snapshot: Snapshot, project: str, replicas: Mapping[str, int], call: Call
+    snapshot: Snapshot, project: str, replicas: Mapping[str, int], call: WriteContext
 ) -> Draft:
     """Change the numbers of replicas.
 
@@ -525,9 +535,9 @@ def scale_services(
     for name, wanted in sorted(replicas.items()):
         old = find_service(snapshot, project, name).spec
         _check_scale(old, wanted)
-        check_scale(old, wanted)
+        check_autoscale_bounds(old, wanted)
         spec = old.scaled(wanted)
-        check_room(snapshot, project, [spec])
+        check_replica_capacity(snapshot, project, [spec])
         if spec == old:
             edits[name] = ServiceEdit(ChangeKind.UNCHANGED)
         else:
@@ -558,7 +568,7 @@ def _check_scale(spec: ServiceSpec, replicas: int) -> None:
 
 
 def restart_services(
-    snapshot: Snapshot, project: str, services: Sequence[str], call: Call
+    snapshot: Snapshot, project: str, services: Sequence[str], call: WriteContext
 ) -> Draft:
     """Replace all tasks by new ones of the same spec; no service named: of all.
 
@@ -590,7 +600,7 @@ def restart_services(
 
 
 def revert_service(
-    snapshot: Snapshot, project: str, service: str, to_revision: int | None, call: Call
+    snapshot: Snapshot, project: str, service: str, to_revision: int | None, call: WriteContext
 ) -> Draft:
     """Give a service the content of an older revision.
 
@@ -609,8 +619,8 @@ def revert_service(
     newest = find_service(snapshot, project, service)
     check_revision(f"service {project}/{service}", call.if_revision, newest.revision)
     older = _revision_before(snapshot, newest, to_revision, call)
-    spec = restored(as_scaled(older.spec, newest.spec), newest.spec)
-    (prepared,) = with_ports(snapshot, project, [spec])
+    spec = rollback_spec(with_current_replicas(older.spec, newest.spec), newest.spec)
+    (prepared,) = assign_published_ports(snapshot, project, [spec])
     _check_references(record.spec, prepared)
     changed = service_changes(
         dataclasses.replace(record.spec, services=(newest.spec,)),
@@ -632,7 +642,7 @@ def revert_service(
 
 
 def _revision_before(
-    snapshot: Snapshot, newest: ServiceRecord, wanted: int | None, call: Call
+    snapshot: Snapshot, newest: ServiceRecord, wanted: int | None, call: WriteContext
 ) -> ServiceRecord:
     """Return the revision to go back to.
 
@@ -684,7 +694,7 @@ def _check_references(project: ProjectSpec, service: ServiceSpec) -> None:
 # --- shared ---
 
 
-def _current_project(snapshot: Snapshot, project: str, call: Call) -> ProjectRecord | None:
+def _current_project(snapshot: Snapshot, project: str, call: WriteContext) -> ProjectRecord | None:
     """Return a project as it is, if there is one.
 
     Raises:
@@ -697,7 +707,7 @@ def _current_project(snapshot: Snapshot, project: str, call: Call) -> ProjectRec
     return snapshot.projects.get(project)
 
 
-def _writable_project(snapshot: Snapshot, project: str, call: Call) -> ProjectRecord:
+def _writable_project(snapshot: Snapshot, project: str, call: WriteContext) -> ProjectRecord:
     """Return a project that can be changed.
 
     Raises:

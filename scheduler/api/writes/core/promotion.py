@@ -7,7 +7,7 @@ import dataclasses
 from dray.errors import FailedPrecondition
 from dray.model import ServiceKey
 from dray.scheduler.api.core.lookup import find_project, find_service, refuse_damaged
-from dray.scheduler.api.writes.core.draft import Call, Draft, check_revision
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.api.writes.core.transaction import ServiceEdit, project_draft
 from dray.scheduler.store.core.records import Promotion
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -16,7 +16,7 @@ from dray.views import ChangeKind, PromoteServiceResponse, RolloutState
 __all__ = ["promote_service"]
 
 
-def promote_service(snapshot: Snapshot, project: str, service: str, call: Call) -> Draft:
+def promote_service(snapshot: Snapshot, project: str, service: str, call: WriteContext) -> Draft:
     """Ask the leader to promote an update past its current step.
 
     Raises:

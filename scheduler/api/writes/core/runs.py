@@ -10,9 +10,9 @@ from dray.errors import FailedPrecondition, InvalidRequest, NotFound, ResourceEx
 from dray.model import JobRun, ServiceKey, ServiceRecord, StoreRevision
 from dray.names import check_label
 from dray.scheduler.api.core.lookup import find_project, find_service, refuse_damaged
-from dray.scheduler.api.writes.core.draft import Call, Draft, check_revision
-from dray.scheduler.api.writes.core.rules.quotas import takes_quota
-from dray.scheduler.planning.jobs.runs import asked_of, free_number, run_of
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.api.writes.core.rules.quotas import check_quota
+from dray.scheduler.planning.jobs.runs import apply_run_options, build_run_service, next_run_number
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import project_key, service_key, user_key
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -26,7 +26,7 @@ COMMAND_BYTES_MAX: Final = 131_072  # Linux's limit for one argument, applied to
 
 
 def run_service(
-    snapshot: Snapshot, project: str, service: str, options: RunOptions, call: Call
+    snapshot: Snapshot, project: str, service: str, options: RunOptions, call: WriteContext
 ) -> Draft:
     """Start a run of a job, or a one-off run of a service.
 
@@ -44,10 +44,10 @@ def run_service(
     _check_options(snapshot, project, options)
     job = ServiceKey(project, service)
     _check_count(snapshot, job)
-    run = JobRun(service, free_number(snapshot, job))
-    asked = dataclasses.replace(record, spec=asked_of(record.spec, options), by=call.by)
+    run = JobRun(service, next_run_number(snapshot, job))
+    asked = dataclasses.replace(record, spec=apply_run_options(record.spec, options), by=call.by)
     run_record = dataclasses.replace(
-        run_of(asked, run, call.now_unix_s), request_id=call.request_id
+        build_run_service(asked, run, call.now_unix_s), request_id=call.request_id
     )
     task = dataclasses.replace(run_record.spec.task, container_name=options.name)
     run_record = dataclasses.replace(
@@ -58,7 +58,7 @@ def run_service(
     compares = [Compare(project_key(project), CompareField.MOD_REVISION, revision)]
     operations: list[Operation] = [_put(key, run_record)]
     user = snapshot.users.get(call.by)
-    if takes_quota(snapshot, after, project, user) and user is not None:
+    if check_quota(snapshot, after, project, user) and user is not None:
         operations.append(Put(user_key(user.name), encode(user)))
         compares.append(_compare_unchanged(snapshot, user_key(user.name)))
     compares.append(_compare_unchanged(snapshot, service_key(key)))
@@ -66,7 +66,7 @@ def run_service(
     return Draft(tuple(compares), tuple(operations), after, reply, project)
 
 
-def stop_run(snapshot: Snapshot, project: str, name: str, call: Call) -> Draft:
+def stop_run(snapshot: Snapshot, project: str, name: str, call: WriteContext) -> Draft:
     """End a run early.
 
     Raises:

@@ -17,7 +17,7 @@ from functools import cached_property
 from itertools import chain, islice
 from typing import Any, Final
 
-from dray.convert.wire import SERVICE_SPEC_BYTES_MAX, too_large
+from dray.convert.wire import SERVICE_SPEC_BYTES_MAX, service_too_large_error
 from dray.errors import InvalidRequest, ResourceExhausted
 from dray.model import (
     PortProtocol,
@@ -31,9 +31,14 @@ from dray.model import (
 from dray.revisions import last_served
 from dray.scheduler.api.core.lookup import services_of
 from dray.scheduler.api.core.outcomes import Outcomes
-from dray.scheduler.api.writes.core.draft import Call, Draft
-from dray.scheduler.api.writes.core.rules.addresses import check_static, claims, free_vip, has_vip
-from dray.scheduler.api.writes.core.rules.quotas import takes_quota
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.scheduler.api.writes.core.rules.addresses import (
+    allocate_vip,
+    check_static_addresses,
+    has_vip,
+    static_address_claims,
+)
+from dray.scheduler.api.writes.core.rules.quotas import check_quota
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
     PORTS,
@@ -48,8 +53,8 @@ from dray.scheduler.store.core.keys import (
 )
 from dray.scheduler.store.core.records import ProjectRecord, RevisionCounter
 from dray.scheduler.store.core.shared_environments import (
-    APART_BYTES_MIN,
-    Environments,
+    SHARED_BYTES_MIN,
+    EnvironmentEncoder,
     environment_bytes,
     environment_of,
     with_environment,
@@ -100,7 +105,7 @@ class ServiceEdit:
 
 def project_draft(
     snapshot: Snapshot,
-    call: Call,
+    call: WriteContext,
     record: ProjectRecord,
     edits: Mapping[str, ServiceEdit],
     reply_of: ReplyMaker,
@@ -128,7 +133,7 @@ def project_draft(
 class _ProjectWrite:
     """Collects the store writes of a change to one project."""
 
-    def __init__(self, snapshot: Snapshot, project: str, call: Call) -> None:
+    def __init__(self, snapshot: Snapshot, project: str, call: WriteContext) -> None:
         self._snapshot = snapshot
         self._project = project
         self._call = call
@@ -163,7 +168,7 @@ class _ProjectWrite:
         self, key: ServiceKey, old: ServiceRecord | None, edit: ServiceEdit, spec: ServiceSpec
     ) -> ServiceRevision:
         """Give a service its next revision, and return its number."""
-        check_static(self._snapshot, spec)
+        check_static_addresses(self._snapshot, spec)
         last = max(self._numbers.get(key.service, 0), old.revision if old else 0)
         number = self._numbers[key.service] = ServiceRevision(last + 1)
         record = ServiceRecord(
@@ -193,7 +198,7 @@ class _ProjectWrite:
         if old:
             return old
         taken = {**self._snapshot.vips, **self._vips}
-        address = free_vip(self._snapshot.cluster.vip_range_cidr, taken, key)
+        address = allocate_vip(self._snapshot.cluster.vip_range_cidr, taken, key)
         self._vips[address] = key
         return address
 
@@ -209,12 +214,12 @@ class _ProjectWrite:
             return Draft((unchanged,), (), self._snapshot, reply, self._project)
         in_use = self._call.in_use or self._kept_revisions
         # An address that was just chosen may be one that was taken for the service before.
-        static = claims(self._snapshot, self._project, self._services, in_use)
+        static = static_address_claims(self._snapshot, self._project, self._services, in_use)
         self._vips = {**static, **self._vips}
         written = self._with_metadata(record)
         after = self._resulting_snapshot(written)
         user = self._snapshot.users.get(self._call.by)
-        self._takes_quota = takes_quota(self._snapshot, after, self._project, user)
+        self._takes_quota = check_quota(self._snapshot, after, self._project, user)
         put = Put(project_key(self._project), encode(written))
         if len(put.value) > _RECORD_BYTES_MAX and written.undo is not None:  # it is dispensable
             written = dataclasses.replace(written, undo=None)
@@ -228,7 +233,7 @@ class _ProjectWrite:
                     "projects"
                 ),
             )
-        environments = Environments(self._snapshot, self._project, self._services)
+        environments = EnvironmentEncoder(self._snapshot, self._project, self._services)
         services = self._service_writes(environments)
         outdated = chain(self._prune_revisions(after), self._prune_contents(written))
         guards = [Put(PORTS, self._project.encode())] if self._has_new_ports else []
@@ -329,7 +334,7 @@ class _ProjectWrite:
         revision = self._snapshot.mod_revisions.get(key, StoreRevision(0))
         return Compare(key, CompareField.MOD_REVISION, revision)
 
-    def _service_writes(self, environments: Environments) -> list[Operation]:
+    def _service_writes(self, environments: EnvironmentEncoder) -> list[Operation]:
         operations: list[Operation] = []
         for key, record in self._services.items():
             old = self._snapshot.services.get(key)
@@ -469,11 +474,11 @@ def _validate_and_encode(record: ServiceRecord) -> bytes | None:
         field = f"services.{name}.environment"
         raise InvalidRequest(f"{field} has a variable without a name", context={"field": field})
     apart_bytes = environment_bytes(variables)
-    is_small = apart_bytes < APART_BYTES_MIN
+    is_small = apart_bytes < SHARED_BYTES_MIN
     value = encode(record if is_small else with_environment(record, ()))
     size_bytes = len(value) + (0 if is_small else apart_bytes)
     if size_bytes > SERVICE_SPEC_BYTES_MAX:
-        raise too_large(name, size_bytes, apart_bytes)
+        raise service_too_large_error(name, size_bytes, apart_bytes)
     return value if is_small else None
 
 

@@ -7,7 +7,7 @@ import dataclasses
 from dray.errors import FailedPrecondition, NotFound
 from dray.model import MountKind, ServiceKey, StoreRevision, is_in_engine
 from dray.scheduler.api.core.lookup import find_node, refuse_damaged
-from dray.scheduler.api.writes.core.draft import Call, Draft
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.planning.reconcile.data.copies import next_pin, volume_label
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import volume_key
@@ -16,10 +16,10 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Compare, CompareField, Put
 from dray.views import MoveVolumeResponse
 
-__all__ = ["in_use", "move_volume", "pin_draft", "services_with"]
+__all__ = ["move_volume", "pin_draft", "services_using_volume", "volume_in_use_error"]
 
 
-def services_with(snapshot: Snapshot, project: str, volume: str) -> frozenset[ServiceKey]:
+def services_using_volume(snapshot: Snapshot, project: str, volume: str) -> frozenset[ServiceKey]:
     """Return who mounts a project's volume, by Docker's name: also runs, and other projects."""
     keys = {
         (name, spec.key)
@@ -35,13 +35,15 @@ def services_with(snapshot: Snapshot, project: str, volume: str) -> frozenset[Se
     )
 
 
-def in_use(service: ServiceKey) -> FailedPrecondition:
+def volume_in_use_error(service: ServiceKey) -> FailedPrecondition:
     """Return the error for an operation that would lose data that a service may be writing."""
     name = f"{service.project}/{service.service}"
     return FailedPrecondition(f"{name} uses the volume", hint=f"`dray stop {name}` first")
 
 
-def move_volume(snapshot: Snapshot, project: str, volume: str, node: str, call: Call) -> Draft:
+def move_volume(
+    snapshot: Snapshot, project: str, volume: str, node: str, call: WriteContext
+) -> Draft:
     """Pin a volume to the node that has its data now.
 
     It counts as made there: if the copy is missing after all, no empty volume takes its place.
@@ -69,11 +71,11 @@ def move_volume(snapshot: Snapshot, project: str, volume: str, node: str, call: 
         raise FailedPrecondition(
             f"volume {volume} is not stored by a node's Docker Engine, so there is nothing to move"
         )
-    using = services_with(snapshot, project, volume)
+    using = services_using_volume(snapshot, project, volume)
     for assignment in snapshot.assignments.values():
         for task in assignment.tasks:
             if task.slot.service_key in using:
-                raise in_use(task.slot.service_key)
+                raise volume_in_use_error(task.slot.service_key)
     old = snapshot.volume_pins.get(VolumeKey(project, volume))
     if old is not None and any(copy.node_id == node_id for copy in old.stale_copies):
         name, label = snapshot.nodes[node_id].name, volume_label(snapshot, old)

@@ -15,21 +15,25 @@ from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import ServiceKey
 from dray.names import NodeId, check_project_name
 from dray.scheduler.api.core.lookup import find_node, refuse_damaged
-from dray.scheduler.api.writes.core.draft import Call, Draft
-from dray.scheduler.api.writes.core.volume_moves import in_use, pin_draft, services_with
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.scheduler.api.writes.core.volume_moves import (
+    pin_draft,
+    services_using_volume,
+    volume_in_use_error,
+)
 from dray.scheduler.planning.reconcile.data.copies import (
     Nodes,
     current_copy,
-    is_gone,
+    is_copy_gone,
     is_node_lost,
     next_pin,
     node_label,
-    stale_nodes,
+    nodes_with_stale_copy,
     volume_label,
 )
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.templates.swarm import could_be
+from dray.templates.swarm import could_expand_to
 from dray.views import RecoverVolumeResponse
 
 __all__ = ["recover_volume", "recovery_notes"]
@@ -38,7 +42,7 @@ _LISTED_VOLUMES_MAX: Final = 10  # volumes in one message
 
 
 def recover_volume(
-    snapshot: Snapshot, nodes: Nodes, project: str, volume: str, node: str, call: Call
+    snapshot: Snapshot, nodes: Nodes, project: str, volume: str, node: str, call: WriteContext
 ) -> Draft:
     """Give up the lost copy of a volume, or make the copy on a node the current one.
 
@@ -60,7 +64,9 @@ def recover_volume(
         pin = _choose_copy(snapshot, nodes, old, find_node(snapshot, node).node_id, call)
     else:
         pin = _give_up_copy(snapshot, nodes, old)
-    stale = sorted(snapshot.nodes[node_id].name for node_id in stale_nodes(snapshot, nodes, pin))
+    stale = sorted(
+        snapshot.nodes[node_id].name for node_id in nodes_with_stale_copy(snapshot, nodes, pin)
+    )
     reply = RecoverVolumeResponse(
         volume=pin.volume, previous_node=node_label(snapshot, old), stale_nodes=tuple(stale)
     )
@@ -89,7 +95,7 @@ def _find_pin(snapshot: Snapshot, nodes: Nodes, project: str, volume: str) -> Vo
     record, pins = snapshot.projects.get(project), _pins_of(snapshot, project)
     names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
     name = names.get(volume, volume)
-    matches = [pin for pin in pins if pin.volume == name or could_be(name, pin.volume)]
+    matches = [pin for pin in pins if pin.volume == name or could_expand_to(name, pin.volume)]
     matches = matches or [pin for pin in pins if pin.volume == f"{project}_{volume}"]
     if not matches:
         known = ", ".join(volume_label(snapshot, pin) for pin in pins[:_LISTED_VOLUMES_MAX])
@@ -111,7 +117,7 @@ def _give_up_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> VolumePin
         return pin
     if is_node_lost(snapshot, nodes, pin.node_id):
         return replace(pin, is_given_up=True)
-    if is_gone(snapshot, nodes, pin.volume, current_copy(snapshot, pin)):
+    if is_copy_gone(snapshot, nodes, pin.volume, current_copy(snapshot, pin)):
         return replace(pin, is_made=False, is_removed=True)
     label = volume_label(snapshot, pin)
     raise FailedPrecondition(
@@ -121,11 +127,11 @@ def _give_up_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> VolumePin
 
 
 def _choose_copy(
-    snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId, call: Call
+    snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId, call: WriteContext
 ) -> VolumePin:
     if node_id == pin.node_id and not pin.is_removed:
         return replace(pin, is_given_up=False)
-    stale = stale_nodes(snapshot, nodes, pin)
+    stale = nodes_with_stale_copy(snapshot, nodes, pin)
     if node_id not in stale:
         names = ", ".join(sorted(snapshot.nodes[other].name for other in stale))
         raise FailedPrecondition(
@@ -137,7 +143,7 @@ def _choose_copy(
         users = _services_using(snapshot, pin)
         for task in assignment.tasks:
             if task.slot.service_key in users:
-                raise in_use(task.slot.service_key)
+                raise volume_in_use_error(task.slot.service_key)
     node = nodes.get(node_id)
     is_absent = node is not None and node.has_all_volumes and pin.volume not in node.volumes
     key = VolumeKey(pin.project, pin.volume)
@@ -149,11 +155,11 @@ def _services_using(snapshot: Snapshot, pin: VolumePin) -> set[ServiceKey]:
     record = snapshot.projects.get(pin.project)
     names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
     volume = pin.volume.partition("//")[0]  # the directory of one replica has its slot appended
-    return {*services_with(snapshot, pin.project, volume)} | {
+    return {*services_using_volume(snapshot, pin.project, volume)} | {
         key
         for key, service in snapshot.services.items()
         if key.project == pin.project
         for mount in service.spec.task.container.mounts
-        if could_be(names.get(mount.source, mount.source), volume)
-        or could_be(f"{pin.project}_{mount.source}", volume)
+        if could_expand_to(names.get(mount.source, mount.source), volume)
+        or could_expand_to(f"{pin.project}_{mount.source}", volume)
     }

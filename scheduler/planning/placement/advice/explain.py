@@ -17,15 +17,19 @@ from dray.model import (
     SlotKey,
 )
 from dray.node_attributes import ENGINE_LABELS, NODE_LABELS, attribute_name
-from dray.scheduler.planning.placement.advice.smallest_change import AMOUNTS, more_per_node, shrunk
+from dray.scheduler.planning.placement.advice.smallest_change import (
+    RESOURCE_REASONS,
+    reduce_reservation,
+    suggest_replicas_per_node,
+)
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.request import Ask, TaskGroup
+from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
 from dray.scheduler.planning.placement.constraints.conditions import first_reasons, resource_reason
-from dray.scheduler.planning.placement.constraints.eligibility import meets
+from dray.scheduler.planning.placement.constraints.eligibility import constraint_matcher
 from dray.scheduler.planning.placement.constraints.filters import Mask
-from dray.scheduler.planning.placement.node import RESOURCES, TASKS, PlacementNode
-from dray.scheduler.planning.placement.result import Nearest, RefusalReason, Shortage, Unplaced
-from dray.scheduler.planning.placement.room import Room
+from dray.scheduler.planning.placement.node import RESOURCES, TASKS_COLUMN, PlacementNode
+from dray.scheduler.planning.placement.placement_state import PlacementState
+from dray.scheduler.planning.placement.result import NearestNode, RefusalReason, Shortage, Unplaced
 from dray.units import format_bytes, format_cpus
 
 __all__ = ["explain"]
@@ -37,7 +41,7 @@ _RESERVATIONS: Final = "deploy.resources.reservations"
 
 
 def explain(
-    room: Room, group: TaskGroup, masks: list[Mask], slots: tuple[SlotKey, ...]
+    room: PlacementState, group: TaskGroup, masks: list[Mask], slots: tuple[SlotKey, ...]
 ) -> Unplaced:
     """Return why these slots cannot be placed.
 
@@ -65,22 +69,24 @@ def explain(
     return Unplaced(slots, tuple(counts), nearest, advice)
 
 
-def _nearest_node(room: Room, ask: Ask, masks: list[Mask], reasons: NDArray[np.int64]) -> Nearest:
+def _nearest_node(
+    room: PlacementState, ask: TaskRequest, masks: list[Mask], reasons: NDArray[np.int64]
+) -> NearestNode:
     """Return the node that fails the fewest conditions, then has the smallest shortage."""
     n_nodes = len(room.view.nodes)
     failed = np.zeros(n_nodes, dtype=np.int64)
     for reason, mask in masks:
-        if reason not in AMOUNTS and reason is not RefusalReason.GANG:
+        if reason not in RESOURCE_REASONS and reason is not RefusalReason.GANG:
             failed += ~mask
     lacking = _relative_shortage(room, ask)
     row = int(np.lexsort((lacking, failed))[0])
     shortages = _shortages(room, ask, row)
     first = list(RefusalReason)[int(reasons[row])] if failed[row] else None
     node = room.view.nodes[row]
-    return Nearest(node.node_id, node.name, first, shortages)
+    return NearestNode(node.node_id, node.name, first, shortages)
 
 
-def _relative_shortage(room: Room, ask: Ask) -> NDArray[np.float64]:
+def _relative_shortage(room: PlacementState, ask: TaskRequest) -> NDArray[np.float64]:
     """Return the shortage of each node, summed over resources as parts of the request."""
     free = room.board.free
     lacking = np.zeros(len(free))
@@ -94,7 +100,7 @@ def _relative_shortage(room: Room, ask: Ask) -> NDArray[np.float64]:
     return lacking
 
 
-def _usable_millis(room: Room, ask: Ask) -> NDArray[np.int64]:
+def _usable_millis(room: PlacementState, ask: TaskRequest) -> NDArray[np.int64]:
     """Return the most that each node's GPUs offer of the request: int64[n_nodes]."""
     assert ask.gpu is not None
     devices = np.maximum(room.board.usable_devices(ask, slice(None)), 0)
@@ -105,7 +111,7 @@ def _usable_millis(room: Room, ask: Ask) -> NDArray[np.int64]:
     return most
 
 
-def _shortages(room: Room, ask: Ask, row: int) -> tuple[Shortage, ...]:
+def _shortages(room: PlacementState, ask: TaskRequest, row: int) -> tuple[Shortage, ...]:
     view = room.view
     free = room.board.free[row]
     shortages = [
@@ -116,7 +122,7 @@ def _shortages(room: Room, ask: Ask, row: int) -> tuple[Shortage, ...]:
             view.resources[column] if column >= len(RESOURCES) else "",
         )
         for column in ask.columns
-        if column != TASKS and free[column] < ask.amounts[column]
+        if column != TASKS_COLUMN and free[column] < ask.amounts[column]
     ]
     known = set(view.resources[len(RESOURCES) :])
     shortages += [
@@ -133,7 +139,7 @@ def _shortages(room: Room, ask: Ask, row: int) -> tuple[Shortage, ...]:
 
 
 def _suggest_change(
-    room: Room, group: TaskGroup, masks: list[Mask], nearest: Nearest, waiting: int
+    room: PlacementState, group: TaskGroup, masks: list[Mask], nearest: NearestNode, waiting: int
 ) -> str:
     """Return what prevents the nearest node from taking the tasks, and what would change that."""
     node = room.view.nodes[room.view.rows[nearest.node_id]]
@@ -144,14 +150,14 @@ def _suggest_change(
         return "would fit, but the project is placed whole or not at all (x-dray.gang)"
     if nearest.reason is RefusalReason.REPLICAS_PER_NODE:
         have = room.replicas[group.service].get(room.view.rows[node.node_id], 0)
-        most, fits = more_per_node(room, group, masks, waiting)
+        most, fits = suggest_replicas_per_node(room, group, masks, waiting)
         line = f"deploy.placement.max_replicas_per_node: {most}"
         return f"comes closest: it runs {have}; {line} would fit{_format_fit_count(fits, waiting)}"
     return f"comes closest: {_describe_failed_condition(room, group, node, nearest.reason)}"
 
 
 def _reduction(
-    room: Room, group: TaskGroup, masks: list[Mask], nearest: Nearest, waiting: int
+    room: PlacementState, group: TaskGroup, masks: list[Mask], nearest: NearestNode, waiting: int
 ) -> str:
     """Return the lines of the file with which the waiting tasks, or some of them, would fit."""
     if not all(lack.free for lack in nearest.shortages):
@@ -160,7 +166,7 @@ def _reduction(
         lines = " and ".join(_format_reservation(lack, lack.free) for lack in nearest.shortages)
         return f"{lines} would fit{_format_fit_count(1, waiting)}"
     [shortage] = nearest.shortages
-    reduced = shrunk(room, group, masks, shortage, waiting)
+    reduced = reduce_reservation(room, group, masks, shortage, waiting)
     if not reduced.amount:
         return f"{_NEEDS_LARGER_NODE} would fit"
     line = _format_reservation(shortage, reduced.amount)
@@ -219,7 +225,7 @@ def _format_size(size_bytes: int) -> str:
 
 
 def _describe_failed_condition(
-    room: Room, group: TaskGroup, node: PlacementNode, reason: RefusalReason
+    room: PlacementState, group: TaskGroup, node: PlacementNode, reason: RefusalReason
 ) -> str:
     """Return the condition that the node fails, and what would change it."""
     match reason:
@@ -287,7 +293,9 @@ def _why_excluded(group: TaskGroup) -> str:
     return "it has a stale copy of the volume; see `dray volume ls` and `dray volume recover`"
 
 
-def _describe_failed_constraints(room: Room, group: TaskGroup, node: PlacementNode) -> str:
+def _describe_failed_constraints(
+    room: PlacementState, group: TaskGroup, node: PlacementNode
+) -> str:
     """Return the constraints that the node fails, the existing values, and what would help."""
     reasons = []
     row = room.view.rows[node.node_id]
@@ -300,7 +308,7 @@ def _describe_failed_constraints(room: Room, group: TaskGroup, node: PlacementNo
             continue
         codes, numbers = column
         node_value = next((value for value, code in numbers.items() if code == codes[row]), None)
-        if meets(constraint)(node_value):
+        if constraint_matcher(constraint)(node_value):
             continue
         values = sorted(value for value in numbers if value is not None)
         names = ", ".join(values[:_VALUES_MAX]) + (" …" if len(values) > _VALUES_MAX else "")

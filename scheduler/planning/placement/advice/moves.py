@@ -10,9 +10,9 @@ from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import ClusterView
 from dray.scheduler.planning.placement.columns.request import TaskGroup
-from dray.scheduler.planning.placement.node import RunningShare
+from dray.scheduler.planning.placement.node import RunningTasks
 
-__all__ = ["Move", "is_movable", "loads_of", "successors"]
+__all__ = ["Move", "is_movable", "node_loads", "replacement_group"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class Move:
     gpu_ids: tuple[str, ...] = ()
 
 
-def is_movable(share: RunningShare, stays: AbstractSet[ServiceKey]) -> bool:
+def is_movable(share: RunningTasks, stays: AbstractSet[ServiceKey]) -> bool:
     """Return whether the tasks of a share may be moved.
 
     Args:
@@ -45,7 +45,7 @@ def is_movable(share: RunningShare, stays: AbstractSet[ServiceKey]) -> bool:
     return spec.mode.kind is ServiceModeKind.REPLICATED and share.service not in stays
 
 
-def loads_of(cluster: ClusterView, free: NDArray[np.int64]) -> NDArray[np.float64]:
+def node_loads(cluster: ClusterView, free: NDArray[np.int64]) -> NDArray[np.float64]:
     """Return the larger of each node's reserved shares of CPU and memory: float64[n_nodes]."""
     capacity = cluster.capacity[:, :2].astype(np.float64)
     used = capacity - free[:, :2]
@@ -55,7 +55,7 @@ def loads_of(cluster: ClusterView, free: NDArray[np.int64]) -> NDArray[np.float6
     return shares
 
 
-def successors(service: ServiceKey, spec: ServiceSpec, count: int) -> TaskGroup:
+def replacement_group(service: ServiceKey, spec: ServiceSpec, count: int) -> TaskGroup:
     """Return a group of successors of running tasks; the numbers of its slots are arbitrary."""
     slots = tuple(
         SlotKey(service.project, service.service, number) for number in range(1, count + 1)

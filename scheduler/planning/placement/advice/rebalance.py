@@ -13,11 +13,11 @@ from dataclasses import dataclass, replace
 
 from dray.model import ServiceKey
 from dray.names import NodeId
-from dray.scheduler.planning.placement.advice.compaction import compacted
-from dray.scheduler.planning.placement.advice.evening import evened
+from dray.scheduler.planning.placement.advice.balancing_moves import plan_balancing_moves
+from dray.scheduler.planning.placement.advice.consolidation import plan_consolidation
 from dray.scheduler.planning.placement.advice.moves import Move
 from dray.scheduler.planning.placement.columns.cluster import ClusterView
-from dray.scheduler.planning.placement.columns.lineage import Lineage
+from dray.scheduler.planning.placement.columns.view_cache import ViewCache
 
 __all__ = ["Move", "MoveGoal", "MovePlan", "plan_moves"]
 
@@ -66,10 +66,10 @@ def plan_moves(
         stays: Further services that are not moved.
     """
     cluster = replace(
-        cluster, lineage=Lineage(), position=0, drift=0
+        cluster, lineage=ViewCache(), position=0, drift=0
     )  # leaves the caller's cache untouched
     if goal is MoveGoal.REBALANCE:
-        moves, loads = evened(cluster, budget_moves, stays)
+        moves, loads = plan_balancing_moves(cluster, budget_moves, stays)
         return MovePlan(moves, (), *loads)
-    moves, emptied, loads = compacted(cluster, budget_moves, stays)
+    moves, emptied, loads = plan_consolidation(cluster, budget_moves, stays)
     return MovePlan(moves, emptied, *loads)

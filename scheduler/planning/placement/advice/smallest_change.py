@@ -15,17 +15,25 @@ from typing import Final
 from dray.model import GPU_MILLIS_WHOLE, UpdateOrder
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import UNLIMITED, reservation_row
-from dray.scheduler.planning.placement.columns.request import Ask, TaskGroup
-from dray.scheduler.planning.placement.constraints.affinity import nearness, port_room
+from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
+from dray.scheduler.planning.placement.constraints.affinity import (
+    evaluate_affinities,
+    port_capacity,
+)
 from dray.scheduler.planning.placement.constraints.conditions import resource_reason
 from dray.scheduler.planning.placement.constraints.filters import Mask
 from dray.scheduler.planning.placement.node import RESOURCES
+from dray.scheduler.planning.placement.placement_state import PlacementState
 from dray.scheduler.planning.placement.result import RefusalReason, Shortage
-from dray.scheduler.planning.placement.room import Room
 
-__all__ = ["AMOUNTS", "Shrunk", "more_per_node", "shrunk"]
+__all__ = [
+    "RESOURCE_REASONS",
+    "ReducedReservation",
+    "reduce_reservation",
+    "suggest_replicas_per_node",
+]
 
-AMOUNTS: Final = frozenset(
+RESOURCE_REASONS: Final = frozenset(
     {
         RefusalReason.CPU,
         RefusalReason.MEMORY,
@@ -39,12 +47,12 @@ AMOUNTS: Final = frozenset(
 
 _BYTE_REASONS: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
 _MIB: Final = 1024**2
-_IGNORED_FOR_RESERVATION: Final = AMOUNTS | {RefusalReason.GANG}
+_IGNORED_FOR_RESERVATION: Final = RESOURCE_REASONS | {RefusalReason.GANG}
 _IGNORED_FOR_REPLICA_LIMIT: Final = frozenset({RefusalReason.REPLICAS_PER_NODE, RefusalReason.GANG})
 
 
 @dataclass(frozen=True, slots=True)
-class Shrunk:
+class ReducedReservation:
     """A smaller reservation per task, and the number of pending tasks that fit with it.
 
     Attributes:
@@ -58,9 +66,9 @@ class Shrunk:
     others: int = 0
 
 
-def shrunk(
-    room: Room, group: TaskGroup, masks: list[Mask], shortage: Shortage, waiting: int
-) -> Shrunk:
+def reduce_reservation(
+    room: PlacementState, group: TaskGroup, masks: list[Mask], shortage: Shortage, waiting: int
+) -> ReducedReservation:
     """Return the largest amount with which all pending tasks fit, or else at least one.
 
     Args:
@@ -71,15 +79,17 @@ def shrunk(
         waiting: Tasks of the group that find no room.
     """
     ask = room.ask(group)
-    near = nearness(room, group, ask)
+    near = evaluate_affinities(room, group, ask)
     if near is not None and (near.caps or near.needs_seed):
-        return Shrunk(shortage.free, 1)  # where one goes decides where the others may go
+        return ReducedReservation(
+            shortage.free, 1
+        )  # where one goes decides where the others may go
     counts = _FitCounter(room, group, ask, masks, shortage, waiting)
     amount = _largest_sufficient_amount(lambda less: counts.fits(less) == waiting, shortage)
     if amount:
-        return Shrunk(amount, waiting, counts.others)
+        return ReducedReservation(amount, waiting, counts.others)
     amount = _largest_sufficient_amount(lambda less: counts.fits(less) > 0, shortage)
-    return Shrunk(amount, counts.fits(amount) if amount else 0, counts.others)
+    return ReducedReservation(amount, counts.fits(amount) if amount else 0, counts.others)
 
 
 def _largest_sufficient_amount(is_enough: Callable[[int], bool], shortage: Shortage) -> int:
@@ -101,9 +111,9 @@ class _FitCounter:
 
     def __init__(
         self,
-        room: Room,
+        room: PlacementState,
         group: TaskGroup,
-        ask: Ask,
+        ask: TaskRequest,
         masks: list[Mask],
         shortage: Shortage,
         waiting: int,
@@ -131,7 +141,9 @@ class _FitCounter:
         return min(max(int(held.sum()) - self.others, 0), self._waiting)
 
 
-def more_per_node(room: Room, group: TaskGroup, masks: list[Mask], waiting: int) -> tuple[int, int]:
+def suggest_replicas_per_node(
+    room: PlacementState, group: TaskGroup, masks: list[Mask], waiting: int
+) -> tuple[int, int]:
     """Return a higher `max_replicas_per_node`, and the number of waiting tasks that would fit.
 
     It is the lowest with which all waiting tasks find room; if there is none, one more than now.
@@ -156,7 +168,7 @@ def more_per_node(room: Room, group: TaskGroup, masks: list[Mask], waiting: int)
     def fits(per_node_max: int) -> int:
         return min(int(np.clip(per_node_max - have, 0, most).sum()), waiting)
 
-    near = nearness(room, group, ask)
+    near = evaluate_affinities(room, group, ask)
     if near is not None and (near.caps or near.needs_seed):
         return current_limit + 1, 1  # where one goes decides where the others may go
     enough = (
@@ -168,7 +180,7 @@ def more_per_node(room: Room, group: TaskGroup, masks: list[Mask], waiting: int)
     return new_limit, max(1, fits(new_limit))
 
 
-def _replicas_per_node(room: Room, group: TaskGroup) -> NDArray[np.int64]:
+def _replicas_per_node(room: PlacementState, group: TaskGroup) -> NDArray[np.int64]:
     """Return the number of the service's tasks on each node: int64[n_nodes]."""
     have = np.zeros(len(room.view.nodes), dtype=np.int64)
     for row, count in room.replicas[group.service].items():
@@ -177,8 +189,8 @@ def _replicas_per_node(room: Room, group: TaskGroup) -> NDArray[np.int64]:
 
 
 def _fit_by_other_resources(
-    room: Room,
-    ask: Ask,
+    room: PlacementState,
+    ask: TaskRequest,
     rows: NDArray[np.intp],
     free: NDArray[np.int64],
     shortage: Shortage | None,
@@ -199,7 +211,7 @@ def _fit_by_other_resources(
         if shortage is None or not _is_shortage_column(room, column, shortage):
             most = np.minimum(most, free[:, column] // ask.amounts[column])
     if ask.ports:
-        ports = port_room(room, ask)[rows]
+        ports = port_capacity(room, ask)[rows]
         most = np.minimum(most, np.where(ports < UNLIMITED - own, ports + own, ports))
     if ask.gpu is not None and (shortage is None or shortage.reason is not RefusalReason.GPU):
         millis = ask.gpu.count * ask.gpu.millis_per_gpu
@@ -208,7 +220,7 @@ def _fit_by_other_resources(
 
 
 def _replaceable_tasks(
-    room: Room, group: TaskGroup, ask: Ask
+    room: PlacementState, group: TaskGroup, ask: TaskRequest
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Return the service's tasks on each node that can be counted as waiting, and their amounts.
 
@@ -235,8 +247,8 @@ def _replaceable_tasks(
 
 
 def _fit_by_amount(
-    room: Room,
-    ask: Ask,
+    room: PlacementState,
+    ask: TaskRequest,
     rows: NDArray[np.intp],
     free: NDArray[np.int64],
     shortage: Shortage,
@@ -249,7 +261,7 @@ def _fit_by_amount(
 
 
 def _fit_by_gpus(
-    room: Room, ask: Ask, rows: NDArray[np.intp]
+    room: PlacementState, ask: TaskRequest, rows: NDArray[np.intp]
 ) -> Callable[[int], NDArray[np.int64]]:
     """Return a function from thousandths of GPUs to the number of tasks that each row holds."""
     assert ask.gpu is not None
@@ -260,7 +272,7 @@ def _fit_by_gpus(
     return lambda amount: np.asarray(whole // amount, dtype=np.int64)
 
 
-def _is_shortage_column(room: Room, column: int, shortage: Shortage) -> bool:
+def _is_shortage_column(room: PlacementState, column: int, shortage: Shortage) -> bool:
     """Return whether a column is the resource of a shortage."""
     kind = room.view.resources[column] if column >= len(RESOURCES) else ""
     return (resource_reason(column), kind) == (shortage.reason, shortage.kind)

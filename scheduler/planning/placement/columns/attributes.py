@@ -10,18 +10,18 @@ from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.constraints.eligibility import attribute_reader
 from dray.scheduler.planning.placement.node import PlacementNode
 
-__all__ = ["Attributes"]
+__all__ = ["NodeAttributes"]
 
-MASKS_MAX: Final = 256
+CACHED_MASKS_MAX: Final = 256
 """The maximum number of cached condition masks."""
 
 
-class Attributes:
+class NodeAttributes:
     """Attributes of the nodes as columns, computed on first use.
 
     Attributes:
         nodes: The nodes, row by row.
-        masks: Computed conditions on these attributes by key, at most `MASKS_MAX`.
+        masks: Computed conditions on these attributes by key, at most `CACHED_MASKS_MAX`.
     """
 
     def __init__(self, nodes: Sequence[PlacementNode]) -> None:
@@ -58,7 +58,7 @@ class Attributes:
 
     def keep(self, key: Hashable, value: object) -> None:
         """Cache a value that depends only on the attributes, evicting the oldest entries."""
-        self.masks = _keep_newest({**self.masks, key: value}, MASKS_MAX)
+        self.masks = _keep_newest({**self.masks, key: value}, CACHED_MASKS_MAX)
 
     def prices(self, label: str) -> NDArray[np.float64]:
         """Return each node's price: float64[n_nodes].

@@ -15,8 +15,8 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.attributes import Attributes
-from dray.scheduler.planning.placement.columns.lineage import Lineage
+from dray.scheduler.planning.placement.columns.attributes import NodeAttributes
+from dray.scheduler.planning.placement.columns.view_cache import ViewCache
 from dray.scheduler.planning.placement.node import (
     RESOURCES,
     NodeClass,
@@ -24,12 +24,12 @@ from dray.scheduler.planning.placement.node import (
     PlacementNode,
     PlacementRules,
     PortUse,
-    RunningShare,
+    RunningTasks,
     TaskKind,
+    has_required_anti_affinity,
     host_ports,
     kind_of,
     kind_row,
-    repels,
 )
 
 __all__ = [
@@ -37,9 +37,9 @@ __all__ = [
     "ClusterView",
     "NodeCounts",
     "cluster_view",
-    "folded",
     "reservation_row",
-    "taken_from",
+    "subtract_demand",
+    "update_view",
 ]
 
 UNLIMITED: Final = 2**63 - 1  # the largest signed 64-bit integer
@@ -57,7 +57,7 @@ NodeCounts: TypeAlias = Mapping[NodeId, int]
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ClusterView:
-    """An immutable view of the cluster; `folded` returns an updated one.
+    """An immutable view of the cluster; `update_view` returns an updated one.
 
     Attributes:
         nodes: The nodes, sorted by id; row i of every column is `nodes[i]`.
@@ -99,13 +99,13 @@ class ClusterView:
     ports: Mapping[PortUse, NodeCounts]
     kinds: Mapping[TaskKind, int]
     tasks: int
-    attributes: Attributes
-    lineage: Lineage = field(default_factory=Lineage)
+    attributes: NodeAttributes
+    lineage: ViewCache = field(default_factory=ViewCache)
     position: int = 0
     drift: int = 0
 
 
-def taken_from(free: NDArray[np.int64], demand: NDArray[np.int64]) -> NDArray[np.int64]:
+def subtract_demand(free: NDArray[np.int64], demand: NDArray[np.int64]) -> NDArray[np.int64]:
     """Return free amounts minus a demand; the last axis is resources."""
     return np.where(free == UNLIMITED, free, free - demand)
 
@@ -156,11 +156,11 @@ def cluster_view(
         tally.ports,
         tally.kinds,
         tally.tasks,
-        Attributes(held),
+        NodeAttributes(held),
     )
 
 
-def folded(
+def update_view(
     view: ClusterView, changed: Iterable[PlacementNode], removed: Iterable[NodeId] = ()
 ) -> ClusterView:
     """Return the next view, with some nodes changed, at a cost that grows with the changes.
@@ -183,7 +183,7 @@ def folded(
         kept = {node.node_id: node for node in view.nodes if node.node_id not in removed_ids}
         return cluster_view(list({**kept, **updated}.values()), view.rules)
     change = _compute_delta(view, updated)
-    lineage, position = Lineage(), 0
+    lineage, position = ViewCache(), 0
     drift = view.drift + change.turnover
     if change.same_attributes:
         lineage, position = view.lineage.grown(view.position, change.rows, drift, view.tasks)
@@ -209,7 +209,7 @@ def folded(
         tally.ports,
         tally.kinds,
         tally.tasks,
-        view.attributes if change.same_attributes else Attributes(change.nodes),
+        view.attributes if change.same_attributes else NodeAttributes(change.nodes),
         lineage,
         position,
         drift if position else 0,
@@ -278,20 +278,20 @@ def _compute_delta(view: ClusterView, updated: Mapping[NodeId, PlacementNode]) -
 
 
 def _diff_shares(
-    old: Sequence[RunningShare], new: Sequence[RunningShare]
-) -> tuple[list[RunningShare], list[RunningShare]]:
+    old: Sequence[RunningTasks], new: Sequence[RunningTasks]
+) -> tuple[list[RunningTasks], list[RunningTasks]]:
     """Return the removed shares and the added ones."""
     removed, added = _unmatched(old, new, id)  # most are identical objects
     return _unmatched(removed, added, _share_key) if removed and added else (removed, added)
 
 
 def _unmatched(
-    old: Sequence[RunningShare],
-    new: Sequence[RunningShare],
-    key: Callable[[RunningShare], Hashable],
-) -> tuple[list[RunningShare], list[RunningShare]]:
+    old: Sequence[RunningTasks],
+    new: Sequence[RunningTasks],
+    key: Callable[[RunningTasks], Hashable],
+) -> tuple[list[RunningTasks], list[RunningTasks]]:
     """Return the shares that are only in the old list, and only in the new one, by a key."""
-    unmatched: dict[Hashable, list[RunningShare]] = {}
+    unmatched: dict[Hashable, list[RunningTasks]] = {}
     for share in old:
         unmatched.setdefault(key(share), []).append(share)
     added = []
@@ -304,15 +304,15 @@ def _unmatched(
     return [share for shares in unmatched.values() for share in shares], added
 
 
-def _share_key(share: RunningShare) -> Hashable:
+def _share_key(share: RunningTasks) -> Hashable:
     """Return a share's key; specifications are compared by identity, since they are shared."""
     return (share.service, share.count, id(share.reservations), id(share.spec), share.gpu_ids)
 
 
 def _adjust_free(
     free: list[int],
-    removed: Sequence[RunningShare],
-    added: Sequence[RunningShare],
+    removed: Sequence[RunningTasks],
+    added: Sequence[RunningTasks],
     resources: tuple[str, ...],
 ) -> list[int] | None:
     """Return the free amounts with other tasks; None if they were or would be clipped."""
@@ -467,7 +467,7 @@ def _free_amounts(
         rows, kinds, counts = np.array(entries, dtype=np.int64).T
         used = np.zeros_like(capacity)
         np.add.at(used, rows, np.array(demands, dtype=np.int64)[kinds] * counts[:, None])
-        return taken_from(capacity, used)
+        return subtract_demand(capacity, used)
     remaining: list[list[int]] = capacity.tolist()
     for row, number, count in entries:
         remaining[row] = [
@@ -524,7 +524,7 @@ class _Totals:
     known: dict[int, tuple[TaskKind, ResourceReservations]] = field(default_factory=dict)
 
     def replace(
-        self, node_id: NodeId, gone: Sequence[RunningShare], come: Sequence[RunningShare]
+        self, node_id: NodeId, gone: Sequence[RunningTasks], come: Sequence[RunningTasks]
     ) -> int:
         """Replace shares of a node; return the number of tasks that came or went, by kind."""
         change: dict[TaskKind, int] = {}
@@ -535,7 +535,7 @@ class _Totals:
                 change[kind] = change.get(kind, 0) + share.count * sign
         return sum(map(abs, change.values()))
 
-    def count(self, node_id: NodeId, shares: Sequence[RunningShare], sign: int) -> None:
+    def count(self, node_id: NodeId, shares: Sequence[RunningTasks], sign: int) -> None:
         """Add (1) or subtract (-1) tasks of a node."""
         for share in shares:
             count = share.count * sign
@@ -551,7 +551,7 @@ class _Totals:
             self.repellers.pop(share.service, None)
             if share.service in self.replicas:
                 self.services[share.service] = share.spec
-                if repels(share.spec):
+                if has_required_anti_affinity(share.spec):
                     self.repellers[share.service] = share.spec
             if share.spec.ports:
                 for use in host_ports(share.spec):

@@ -25,14 +25,21 @@ from dray.scheduler.planning.placement.node import PortUse, host_ports, kind_of
 from dray.scheduler.planning.placement.result import RefusalReason
 from dray.scheduler.planning.placement.score import Demand
 
-__all__ = ["MODELS_MAX", "Ask", "Household", "TaskGroup", "ask_of", "gpu_demand"]
+__all__ = [
+    "GPU_MODELS_MAX",
+    "ColocationGroup",
+    "TaskGroup",
+    "TaskRequest",
+    "build_request",
+    "gpu_demand",
+]
 
-MODELS_MAX: Final = 62
+GPU_MODELS_MAX: Final = 62
 """GPU models that the score distinguishes; further ones count as the last."""
 
 
 @dataclass(frozen=True, slots=True)
-class Household:
+class ColocationGroup:
     """A co-location group: tasks that must share a node because they share local volumes.
 
     Attributes:
@@ -75,12 +82,12 @@ class TaskGroup:
     project_policy: PackingPolicy = PackingPolicy.INHERIT
     gang: str = ""
     leaving: tuple[NodeId, ...] = ()
-    household: Household | None = None
+    household: ColocationGroup | None = None
     among: frozenset[NodeId] | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Ask:
+class TaskRequest:
     """The requests of a group's tasks, which do not change while it is placed.
 
     Attributes:
@@ -115,7 +122,9 @@ class Ask:
     key: Hashable
 
 
-def ask_of(view: ClusterView, spec: ServiceSpec, project_policy: PackingPolicy) -> Ask:
+def build_request(
+    view: ClusterView, spec: ServiceSpec, project_policy: PackingPolicy
+) -> TaskRequest:
     """Return the requests of a service's tasks."""
     reservations = spec.task.reservations
     amounts = reservation_row(reservations, view.resources)
@@ -137,7 +146,7 @@ def ask_of(view: ClusterView, spec: ServiceSpec, project_policy: PackingPolicy) 
         refused,
     )
     models = gpu.models if gpu is not None else ()
-    return Ask(
+    return TaskRequest(
         spec,
         amounts,
         np.where(amounts > 0, amounts, np.iinfo(np.int64).min),
@@ -166,7 +175,7 @@ def gpu_demand(
     """
     if gpu is None:
         return Demand(amounts)
-    known = {min(code, MODELS_MAX) for code, name in enumerate(models) if name in gpu.models}
+    known = {min(code, GPU_MODELS_MAX) for code, name in enumerate(models) if name in gpu.models}
     bits = sum(1 << code for code in known) if gpu.models else -1
     return Demand(amounts, gpu.count, gpu.millis_per_gpu, bits)
 

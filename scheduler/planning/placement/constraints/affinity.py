@@ -8,24 +8,24 @@ from dataclasses import dataclass
 from dray.model import Affinity, AffinityTarget, ServiceKey, ServiceSpec
 from dray.node_attributes import NODE_LABELS
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.request import Ask, TaskGroup
+from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
 from dray.scheduler.planning.placement.node import PortUse
-from dray.scheduler.planning.placement.room import Room
+from dray.scheduler.planning.placement.placement_state import PlacementState
 
 __all__ = [
-    "Cap",
-    "Nearness",
-    "domains",
-    "is_kept_from",
+    "AffinityEffect",
+    "DomainLimit",
+    "evaluate_affinities",
+    "has_anti_affinity_to",
     "named_service",
-    "nearness",
-    "port_room",
+    "port_capacity",
     "ports_fit",
+    "topology_domains",
 ]
 
 
 @dataclass(frozen=True, slots=True)
-class Cap:
+class DomainLimit:
     """A limit on the tasks of the group's service in each domain.
 
     Attributes:
@@ -38,7 +38,7 @@ class Cap:
 
 
 @dataclass(frozen=True, slots=True)
-class Nearness:
+class AffinityEffect:
     """The effect on nodes of a group's affinities, and of other services' affinities about it.
 
     Attributes:
@@ -52,12 +52,14 @@ class Nearness:
 
     allowed: NDArray[np.bool_]
     cost: NDArray[np.int64] | None
-    caps: tuple[Cap, ...]
+    caps: tuple[DomainLimit, ...]
     spreads: tuple[NDArray[np.intp], ...]
     needs_seed: bool
 
 
-def nearness(room: Room, group: TaskGroup, ask: Ask) -> Nearness | None:
+def evaluate_affinities(
+    room: PlacementState, group: TaskGroup, ask: TaskRequest
+) -> AffinityEffect | None:
     """Return the effect of affinities on a group; None: there are none."""
     if not ask.rules and not room.repellers:
         return None
@@ -67,7 +69,7 @@ def nearness(room: Room, group: TaskGroup, ask: Ask) -> Nearness | None:
     for service, spec in room.repellers.items():
         if service != group.service:
             evaluator.keep_away(service, spec)
-    return Nearness(
+    return AffinityEffect(
         evaluator.allowed,
         evaluator.cost if evaluator.has_cost else None,
         tuple(evaluator.caps),
@@ -76,7 +78,7 @@ def nearness(room: Room, group: TaskGroup, ask: Ask) -> Nearness | None:
     )
 
 
-def domains(room: Room, topology: str) -> NDArray[np.intp]:
+def topology_domains(room: PlacementState, topology: str) -> NDArray[np.intp]:
     """Return the domain of each node, intp[n_nodes]; -1: it has none.
 
     Args:
@@ -96,14 +98,14 @@ def domains(room: Room, topology: str) -> NDArray[np.intp]:
 class _AffinityEvaluator:
     """Combines the affinities about one group."""
 
-    def __init__(self, room: Room, group: TaskGroup) -> None:
+    def __init__(self, room: PlacementState, group: TaskGroup) -> None:
         n_nodes = len(room.view.nodes)
         self._room = room
         self._group = group
         self.allowed = np.ones(n_nodes, dtype=np.bool_)
         self.cost = np.zeros(n_nodes, dtype=np.int64)
         self.has_cost = False
-        self.caps: list[Cap] = []
+        self.caps: list[DomainLimit] = []
         self.spreads: list[NDArray[np.intp]] = []
         self.needs_seed = False
 
@@ -118,9 +120,9 @@ class _AffinityEvaluator:
         targets = set(self._targets(rule))
         is_self = self._group.service in targets
         if rule.anti and is_self:
-            codes = domains(self._room, rule.topology)
+            codes = topology_domains(self._room, rule.topology)
             if rule.required:
-                self.caps.append(Cap(codes, 1))
+                self.caps.append(DomainLimit(codes, 1))
             else:
                 self.spreads.append(np.where(codes < 0, codes.max(initial=0) + 1, codes))
             targets.discard(self._group.service)
@@ -152,7 +154,7 @@ class _AffinityEvaluator:
     def _nodes_near(self, services: Iterable[ServiceKey], topology: str) -> NDArray[np.bool_]:
         """Return the nodes in a domain with a task of these services: bool[n_nodes]."""
         rows = [row for service in services for row in self._room.replicas[service]]
-        codes = domains(self._room, topology)
+        codes = topology_domains(self._room, topology)
         present = np.zeros(int(codes.max(initial=-1)) + 2, dtype=np.bool_)  # the last is for -1
         present[codes[rows]] = True
         present[-1] = False
@@ -166,7 +168,7 @@ class _AffinityEvaluator:
             self.cost += np.where(near == rule.anti, rule.weight, 0)
 
 
-def is_kept_from(group: TaskGroup, other: TaskGroup) -> bool:
+def has_anti_affinity_to(group: TaskGroup, other: TaskGroup) -> bool:
     """Return whether a service must never share a node with another one."""
     return group.service != other.service and any(
         rule.anti and rule.required and _targets_group(rule, group.service, other)
@@ -188,7 +190,7 @@ def named_service(key: str, project: str) -> ServiceKey:
     return ServiceKey(other, name) if slash else ServiceKey(project, key)
 
 
-def port_room(room: Room, ask: Ask) -> NDArray[np.int64]:
+def port_capacity(room: PlacementState, ask: TaskRequest) -> NDArray[np.int64]:
     """Return for how many more tasks each node has free ports: int64[n_nodes].
 
     A task takes one unknown port of a range, so all ports of a range that others use count as

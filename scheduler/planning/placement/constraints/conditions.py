@@ -5,14 +5,17 @@ from __future__ import annotations
 from typing import Final
 
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.request import Ask, TaskGroup
-from dray.scheduler.planning.placement.constraints.affinity import nearness, port_room
+from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
+from dray.scheduler.planning.placement.constraints.affinity import (
+    evaluate_affinities,
+    port_capacity,
+)
 from dray.scheduler.planning.placement.constraints.filters import Mask
-from dray.scheduler.planning.placement.node import RESOURCES, TASKS
+from dray.scheduler.planning.placement.node import RESOURCES, TASKS_COLUMN
+from dray.scheduler.planning.placement.placement_state import PlacementState, devices_fit
 from dray.scheduler.planning.placement.result import RefusalCount, RefusalReason
-from dray.scheduler.planning.placement.room import Room, devices_fit
 
-__all__ = ["conditions", "first_reasons", "resource_reason"]
+__all__ = ["condition_masks", "first_reasons", "resource_reason"]
 
 _ORDER: Final = {reason: position for position, reason in enumerate(RefusalReason)}
 _RESOURCE_REASONS: Final = (
@@ -29,7 +32,7 @@ def resource_reason(column: int) -> RefusalReason:
     return _RESOURCE_REASONS[column] if column < len(RESOURCES) else RefusalReason.GENERIC
 
 
-def conditions(room: Room, group: TaskGroup, ask: Ask) -> list[Mask]:
+def condition_masks(room: PlacementState, group: TaskGroup, ask: TaskRequest) -> list[Mask]:
     """Return every condition that nodes must meet now to take one task of the group."""
     view = room.view
     masks: list[Mask] = [(RefusalReason.NOT_READY, view.accepts_new)]
@@ -43,11 +46,11 @@ def conditions(room: Room, group: TaskGroup, ask: Ask) -> list[Mask]:
     masks += room.fixed(ask).masks
     masks += _neighbor_masks(room, group, ask)
     free = room.board.free
-    masks.append((RefusalReason.TASKS, free[:, TASKS] >= 1))
+    masks.append((RefusalReason.TASKS, free[:, TASKS_COLUMN] >= 1))
     masks += [
         (resource_reason(column), free[:, column] >= ask.amounts[column])
         for column in ask.columns
-        if column != TASKS
+        if column != TASKS_COLUMN
     ]
     if ask.gpu is not None:
         devices = room.board.usable_devices(ask, slice(None))
@@ -56,7 +59,7 @@ def conditions(room: Room, group: TaskGroup, ask: Ask) -> list[Mask]:
     return masks
 
 
-def _neighbor_masks(room: Room, group: TaskGroup, ask: Ask) -> list[Mask]:
+def _neighbor_masks(room: PlacementState, group: TaskGroup, ask: TaskRequest) -> list[Mask]:
     """Return the conditions that depend on where other tasks are."""
     masks: list[Mask] = []
     n_nodes = len(room.view.nodes)
@@ -66,7 +69,7 @@ def _neighbor_masks(room: Room, group: TaskGroup, ask: Ask) -> list[Mask]:
     per_node_max = ask.spec.placement.replicas_per_node_max
     if per_node_max:
         masks.append((RefusalReason.REPLICAS_PER_NODE, replicas < per_node_max))
-    affinity = nearness(room, group, ask)
+    affinity = evaluate_affinities(room, group, ask)
     if affinity is not None:
         allowed = affinity.allowed.copy()
         for cap in affinity.caps:
@@ -75,7 +78,7 @@ def _neighbor_masks(room: Room, group: TaskGroup, ask: Ask) -> list[Mask]:
             allowed &= have[cap.codes + 1] < cap.most
         masks.append((RefusalReason.AFFINITY, allowed))
     if ask.ports:
-        masks.append((RefusalReason.PORT, port_room(room, ask) >= 1))
+        masks.append((RefusalReason.PORT, port_capacity(room, ask) >= 1))
     return masks
 
 

@@ -1,7 +1,7 @@
 """Checks one node against a service's placement constraints, platforms and tolerations.
 
 Placement evaluates the same conditions for all nodes at once (`filters`). The reconciler uses
-`suits` for global services, and to decide whether a task may stay after labels, taints or
+`is_eligible` for global services, and to decide whether a task may stay after labels, taints or
 constraints have changed.
 """
 
@@ -36,13 +36,13 @@ from dray.scheduler.planning.placement.node import PlacementNode
 __all__ = [
     "AttributeReader",
     "attribute_reader",
+    "constraint_matcher",
     "fits_platform",
-    "may_suit",
-    "meets",
-    "suits",
+    "ineligibility_reason",
+    "is_eligible",
+    "may_be_eligible",
     "tolerates",
     "wanted_platforms",
-    "why_unsuited",
 ]
 
 AttributeReader: TypeAlias = Callable[[PlacementNode], str | None]
@@ -78,7 +78,7 @@ def _label_value(labels: StringMap, label: str) -> str | None:
     return next((value for name, value in labels if name == label), None)
 
 
-def meets(constraint: PlacementConstraint) -> Callable[[str | None], bool]:
+def constraint_matcher(constraint: PlacementConstraint) -> Callable[[str | None], bool]:
     """Return a function that tells whether a node's value of the attribute meets a constraint.
 
     As in Swarm, letter case does not matter, a missing label differs from every value, and
@@ -97,7 +97,9 @@ def meets(constraint: PlacementConstraint) -> Callable[[str | None], bool]:
     return lambda value: (value is not None and value.lower() == wanted) is is_equal
 
 
-def suits(spec: ServiceSpec, record: NodeRecord, info: NodeInfo, *, has_task: bool = False) -> bool:
+def is_eligible(
+    spec: ServiceSpec, record: NodeRecord, info: NodeInfo, *, has_task: bool = False
+) -> bool:
     """Return whether a node's attributes allow a service to run on it.
 
     Args:
@@ -111,15 +113,15 @@ def suits(spec: ServiceSpec, record: NodeRecord, info: NodeInfo, *, has_task: bo
         return False
     if spec.dray.singleton and not (has_task or info.guards_singletons):
         return False
-    return not why_unsuited(spec, record, info, has_task=has_task)
+    return not ineligibility_reason(spec, record, info, has_task=has_task)
 
 
-def why_unsuited(
+def ineligibility_reason(
     spec: ServiceSpec, record: NodeRecord, info: NodeInfo, *, has_task: bool = True
 ) -> str:
     """Return the first constraint, platform or taint that rules a node out; empty: none does.
 
-    The text follows the node's name. The arguments are those of `suits`.
+    The text follows the node's name. The arguments are those of `is_eligible`.
     """
     constraints: Collection[PlacementConstraint] = spec.placement.constraints
     wanted = wanted_platforms(spec)
@@ -156,7 +158,7 @@ def why_unsuited(
     return ""
 
 
-def may_suit(spec: ServiceSpec, record: NodeRecord) -> bool:
+def may_be_eligible(spec: ServiceSpec, record: NodeRecord) -> bool:
     """Return whether a node's stored record allows a service to run on it.
 
     Attributes that only the node can report (address, platform, engine labels) are assumed to
@@ -188,7 +190,7 @@ def _holds(constraint: PlacementConstraint, node: PlacementNode) -> bool:
     read = attribute_reader(constraint.key)
     if read is None:
         return False
-    return meets(constraint)(read(node))
+    return constraint_matcher(constraint)(read(node))
 
 
 def wanted_platforms(spec: ServiceSpec) -> list[tuple[str, ...]]:

@@ -11,25 +11,25 @@ from typing import TypeAlias
 
 from dray.model import PlacementConstraint, ServiceSpec
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.attributes import Attributes
-from dray.scheduler.planning.placement.columns.request import Ask
+from dray.scheduler.planning.placement.columns.attributes import NodeAttributes
+from dray.scheduler.planning.placement.columns.request import TaskRequest
 from dray.scheduler.planning.placement.constraints.eligibility import (
+    constraint_matcher,
     fits_platform,
-    meets,
     tolerates,
     wanted_platforms,
 )
 from dray.scheduler.planning.placement.node import PlacementNode
 from dray.scheduler.planning.placement.result import RefusalReason
 
-__all__ = ["FixedMasks", "Mask", "fixed_masks"]
+__all__ = ["AttributeMasks", "Mask", "attribute_masks"]
 
 Mask: TypeAlias = "tuple[RefusalReason, NDArray[np.bool_]]"
 """A reason, and bool[n_nodes]: True where the condition holds."""
 
 
 @dataclass(frozen=True, slots=True)
-class FixedMasks:
+class AttributeMasks:
     """Conditions on nodes' attributes.
 
     Attributes:
@@ -41,21 +41,21 @@ class FixedMasks:
     all: NDArray[np.bool_]
 
 
-def fixed_masks(attributes: Attributes, ask: Ask) -> FixedMasks:
+def attribute_masks(attributes: NodeAttributes, ask: TaskRequest) -> AttributeMasks:
     """Return the conditions on labels, platforms and taints."""
-    result: FixedMasks | None = attributes.masks.get(ask.fixed)
+    result: AttributeMasks | None = attributes.masks.get(ask.fixed)
     if result is None:
         masks = tuple(_masks(attributes, ask.spec, ask.refused))
         everywhere = np.ones(len(attributes.nodes), dtype=np.bool_)
         for _, mask in masks:
             everywhere &= mask
-        result = FixedMasks(masks, everywhere)
+        result = AttributeMasks(masks, everywhere)
         attributes.keep(ask.fixed, result)
     return result
 
 
 def _masks(
-    attributes: Attributes, spec: ServiceSpec, refused: tuple[RefusalReason, ...]
+    attributes: NodeAttributes, spec: ServiceSpec, refused: tuple[RefusalReason, ...]
 ) -> list[Mask]:
     masks = [
         (RefusalReason.CONSTRAINT, _constraint_mask(attributes, constraint))
@@ -82,13 +82,17 @@ def _masks(
     return masks
 
 
-def _constraint_mask(attributes: Attributes, constraint: PlacementConstraint) -> NDArray[np.bool_]:
+def _constraint_mask(
+    attributes: NodeAttributes, constraint: PlacementConstraint
+) -> NDArray[np.bool_]:
     """Return where a constraint holds; one about an unknown attribute holds nowhere."""
     column = attributes.codes(constraint.key)
     if column is None:
         return np.zeros(len(attributes.nodes), dtype=np.bool_)
     codes, numbers = column
-    holds: NDArray[np.bool_] = np.array([*map(meets(constraint), numbers)], dtype=np.bool_)
+    holds: NDArray[np.bool_] = np.array(
+        [*map(constraint_matcher(constraint), numbers)], dtype=np.bool_
+    )
     return holds[codes]
 
 

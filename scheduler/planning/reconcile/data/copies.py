@@ -24,14 +24,14 @@ from dray.views import StoredVolume
 __all__ = [
     "RECOVER_COMMAND",
     "Nodes",
-    "copy_on",
     "current_copy",
-    "is_gone",
+    "is_copy_gone",
     "is_node_lost",
     "may_start_empty",
     "next_pin",
     "node_label",
-    "stale_nodes",
+    "nodes_with_stale_copy",
+    "stale_copy_on",
     "volume_label",
     "with_generation",
     "without_copy",
@@ -66,7 +66,7 @@ def current_copy(snapshot: Snapshot, pin: VolumePin) -> VolumeCopy:
     return VolumeCopy(pin.node_id, name, pin.generation, pin.is_made)
 
 
-def copy_on(snapshot: Snapshot, pin: VolumePin, node_id: NodeId) -> VolumeCopy | None:
+def stale_copy_on(snapshot: Snapshot, pin: VolumePin, node_id: NodeId) -> VolumeCopy | None:
     """Return the recorded stale copy on a node, or None."""
     return next((copy for copy in pin.stale_copies if _is_on(snapshot, copy, node_id)), None)
 
@@ -81,7 +81,7 @@ def _is_on(snapshot: Snapshot, copy: VolumeCopy, node_id: NodeId) -> bool:
     )
 
 
-def is_gone(snapshot: Snapshot, nodes: Nodes, volume: str, copy: VolumeCopy) -> bool:
+def is_copy_gone(snapshot: Snapshot, nodes: Nodes, volume: str, copy: VolumeCopy) -> bool:
     """Return whether the node of a copy reports that it no longer has it."""
     is_registered = copy.node_id in snapshot.nodes
     node_id = copy.node_id if is_registered else snapshot.node_names.get(copy.node_name)
@@ -98,7 +98,7 @@ def is_node_lost(snapshot: Snapshot, nodes: Nodes, node_id: NodeId) -> bool:
     return is_down or node_id not in snapshot.nodes
 
 
-def stale_nodes(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> list[NodeId]:
+def nodes_with_stale_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> list[NodeId]:
     """Return the registered nodes, other than the pin's, that have or may have a copy."""
     return [
         node_id
@@ -115,7 +115,7 @@ def _has_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId)
         pin.stale_copies if pin.is_removed else (*pin.stale_copies, current_copy(snapshot, pin))
     )
     return any(
-        _is_on(snapshot, copy, node_id) and not is_gone(snapshot, nodes, pin.volume, copy)
+        _is_on(snapshot, copy, node_id) and not is_copy_gone(snapshot, nodes, pin.volume, copy)
         for copy in copies
     )
 
@@ -135,7 +135,7 @@ def without_copy(
     if node_id == pin.node_id:
         pin = replace(pin, is_made=False, is_given_up=False, is_removed=True)
     pin = replace(pin, stale_copies=stale)
-    others = set(stale_nodes(snapshot, nodes, pin)) - {node_id}
+    others = set(nodes_with_stale_copy(snapshot, nodes, pin)) - {node_id}
     return None if pin.is_removed and not stale and not others else pin
 
 
@@ -146,7 +146,7 @@ def with_generation(snapshot: Snapshot, node_id: NodeId, volume: StoredVolume) -
         return volume
     if pin.node_id == node_id:
         return replace(volume, generation=pin.generation)
-    if (copy := copy_on(snapshot, pin, node_id)) is not None:
+    if (copy := stale_copy_on(snapshot, pin, node_id)) is not None:
         return replace(volume, generation=copy.generation, is_stale=True)
     return replace(volume, is_stale=not volume.users)  # a global service has one on each node
 

@@ -8,10 +8,10 @@ from dray.model import NetworkMount
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.inputs.observed import Observed
 
-__all__ = ["NetworkData", "place_at"]
+__all__ = ["NetworkFileSystems", "export_at"]
 
 
-class NetworkData:
+class NetworkFileSystems:
     """The network file systems of all nodes, at the time of one plan."""
 
     def __init__(self, observed: Observed) -> None:
@@ -25,7 +25,7 @@ class NetworkData:
         node = self._observed.nodes.get(node_id)
         if node is None or node.info is None:
             return None
-        return place_at(node.info.capacity.mounts, path)
+        return export_at(node.info.capacity.mounts, path)
 
     def nodes(self, path: str) -> Mapping[str, frozenset[NodeId]]:
         """Return the nodes that have a network file system at a path, by export."""
@@ -38,14 +38,14 @@ class NetworkData:
         if by_export is None:
             by_place: dict[str, set[NodeId]] = {}
             for mounts, node_ids in self._nodes_by_mounts.items():
-                if export := place_at(mounts, path):
+                if export := export_at(mounts, path):
                     by_place.setdefault(export, set()).update(node_ids)
             by_export = {place: frozenset(node_ids) for place, node_ids in by_place.items()}
             self._nodes[path] = by_export
         return by_export
 
 
-def place_at(mounts: Iterable[NetworkMount], path: str) -> str:
+def export_at(mounts: Iterable[NetworkMount], path: str) -> str:
     """Return the export at a path, such as "nfs4 files:/srv/shop"; empty if there is none."""
     parts = path.rstrip("/").split("/")
     if not {"", ".", ".."}.isdisjoint(parts[1:]):

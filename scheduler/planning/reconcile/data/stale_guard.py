@@ -11,29 +11,29 @@ from dataclasses import replace
 from dray.model import GLOBAL_KINDS, ServiceKey, ServiceRevision
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.actions import Action, ActionReason, CreateTask, MoveTask
-from dray.scheduler.planning.reconcile.data.copies import copy_on
+from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
 from dray.scheduler.planning.reconcile.data.volumes import (
-    empty_nodes,
     is_lost,
     local_pins,
-    may_have_own_data,
+    may_have_per_slot_data,
+    nodes_without_copy,
     released_pins,
-    task_keys,
+    task_volume_keys,
 )
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.services import ServicePlan
-from dray.scheduler.planning.reconcile.slots import end_all
+from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 
-__all__ = ["StaleGuard"]
+__all__ = ["StaleCopyGuard"]
 
 
-class StaleGuard:
+class StaleCopyGuard:
     """The checks of one plan."""
 
-    def __init__(self, situation: Situation) -> None:
+    def __init__(self, situation: PlanningContext) -> None:
         """Find the projects that need them: nearly always none."""
         self._situation = situation
         self._projects = {
@@ -53,7 +53,9 @@ class StaleGuard:
         ending = {action.task_id for action in plan.ends}
         is_singleton = situation.snapshot.services[key].spec.dray.singleton
         others = [item for item in stale if item.task.task_id not in ending]
-        plan.ends += end_all(situation, others, ActionReason.STALE_DATA, is_singleton=is_singleton)
+        plan.ends += stop_or_forget_tasks(
+            situation, others, ActionReason.STALE_DATA, is_singleton=is_singleton
+        )
         stale_ids = {item.task.task_id for item in stale}
         begins = (
             self._restrict_to_data_nodes(action)
@@ -69,7 +71,7 @@ class StaleGuard:
         return any(
             pin.is_given_up and is_waiting
             if pin.node_id == item.node_id
-            else copy_on(situation.snapshot, pin, item.node_id) is not None
+            else stale_copy_on(situation.snapshot, pin, item.node_id) is not None
             for pin in self._pins_of(slot.service_key, item.task.service_revision, slot.slot)
         )
 
@@ -82,7 +84,7 @@ class StaleGuard:
         homes: set[NodeId | None] = {pin.node_id for pin in pins if pin not in released}
         homes = (homes | {action.pinned_to}) - {None}
         home = next(iter(homes), None)
-        empty = empty_nodes(situation, released) if released else None
+        empty = nodes_without_copy(situation, released) if released else None
         if len(homes) > 1 or (home is not None and empty is not None and home not in empty):
             return None
         new = (volume for volume in action.pins if volume not in situation.snapshot.volume_pins)
@@ -95,8 +97,8 @@ class StaleGuard:
         record = self._situation.snapshot.service_revision(key, revision)
         if record is None or record.spec.mode.kind in GLOBAL_KINDS:
             return []
-        kind = (key, revision, slot if may_have_own_data(record.spec) else 0)
+        kind = (key, revision, slot if may_have_per_slot_data(record.spec) else 0)
         if kind not in self._pins:
-            keys = task_keys(self._situation, key, record.spec, slot)
+            keys = task_volume_keys(self._situation, key, record.spec, slot)
             self._pins[kind] = local_pins(self._situation, keys)
         return self._pins[kind]

@@ -36,43 +36,50 @@ from dray.model import (
     is_everywhere,
 )
 from dray.names import NodeId
-from dray.scheduler.planning.placement.constraints.eligibility import suits
+from dray.scheduler.planning.placement.constraints.eligibility import is_eligible
 from dray.scheduler.planning.reconcile.actions import Note, VerdictChange, VerdictPut
 from dray.scheduler.planning.reconcile.data.copies import (
     RECOVER_COMMAND,
-    copy_on,
-    is_gone,
+    is_copy_gone,
     is_node_lost,
     may_start_empty,
     next_pin,
     node_label,
-    stale_nodes,
+    nodes_with_stale_copy,
+    stale_copy_on,
     volume_label,
 )
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.templates.swarm import Mistake, Placeholders, Reach, fill, has_placeholders, reach
+from dray.templates.swarm import (
+    Placeholders,
+    TemplateProblem,
+    ValueScope,
+    fill,
+    has_placeholders,
+    value_scope,
+)
 
 __all__ = [
     "LOSS_GRACE_S",
     "Pinning",
-    "empty_nodes",
     "external_pins",
-    "first_home",
+    "first_task_node",
     "is_local",
     "is_lost",
     "is_on_network",
     "local_pins",
-    "may_have_own_data",
-    "name_in",
-    "nodes_with",
-    "own_data",
+    "may_have_per_slot_data",
+    "nodes_with_network_data",
+    "nodes_without_copy",
+    "per_slot_pinnings",
     "pinning_of",
     "released_pins",
-    "task_keys",
+    "task_volume_keys",
     "volume_keys",
+    "volume_name_for_slot",
 ]
 
 LOSS_GRACE_S: Final = 30.0  # after the failover delay, so that a short outage loses no data
@@ -96,14 +103,14 @@ class Pinning:
     node_id: NodeId | None = None
     pins: tuple[VolumeKey, ...] = ()
     is_open: bool = False
-    is_torn: bool = False
+    is_unsatisfiable: bool = False
     is_shared: bool = False
     verdicts: tuple[VerdictChange, ...] = ()
     notes: tuple[Note, ...] = ()
 
 
 def volume_keys(
-    situation: Situation, service: ServiceKey, spec: ServiceSpec, slot: int = 0
+    situation: PlanningContext, service: ServiceKey, spec: ServiceSpec, slot: int = 0
 ) -> list[VolumeKey]:
     """Return the volumes and paths whose data pins a service, in order, each once.
 
@@ -128,9 +135,11 @@ def volume_keys(
             if volume is None or is_local(volume):
                 names.append(volume.name if volume else f"{service.project}_{mount.source}")
     if spec.task.container.placeholders:
-        wanted = Reach.SLOT if slot else Reach.SERVICE
+        wanted = ValueScope.SLOT if slot else ValueScope.SERVICE
         names = [
-            name_in(source, service, spec, slot) for source in names if reach(source) is wanted
+            volume_name_for_slot(source, service, spec, slot)
+            for source in names
+            if value_scope(source) is wanted
         ]
     elif slot:
         names = []
@@ -139,17 +148,17 @@ def volume_keys(
     return [VolumeKey(service.project, name) for name in dict.fromkeys(names)]
 
 
-def task_keys(
-    situation: Situation, service: ServiceKey, spec: ServiceSpec, slot: int
+def task_volume_keys(
+    situation: PlanningContext, service: ServiceKey, spec: ServiceSpec, slot: int
 ) -> list[VolumeKey]:
     """Return all volumes and paths whose data pins the task of a slot."""
     slot_keys = (
-        volume_keys(situation, service, spec, slot) if slot and may_have_own_data(spec) else []
+        volume_keys(situation, service, spec, slot) if slot and may_have_per_slot_data(spec) else []
     )
     return [*volume_keys(situation, service, spec), *slot_keys]
 
 
-def may_have_own_data(spec: ServiceSpec) -> bool:
+def may_have_per_slot_data(spec: ServiceSpec) -> bool:
     """Return whether the slots of a service may have different data."""
     return spec.task.container.placeholders or _must_spread(spec)
 
@@ -159,17 +168,19 @@ def _must_spread(spec: ServiceSpec) -> bool:
     return 0 < spec.placement.replicas_per_node_max < spec.mode.replicas
 
 
-def name_in(name: str, service: ServiceKey, spec: ServiceSpec, slot: int) -> str:
+def volume_name_for_slot(name: str, service: ServiceKey, spec: ServiceSpec, slot: int) -> str:
     """Return the name of a volume, or a path, as the tasks of a slot have it."""
     if not spec.task.container.placeholders or not has_placeholders(name):
         return name
     values = Placeholders(service.project, service.service, spec.labels, slot)
     filled = fill(name, values.given)
-    return name if isinstance(filled, Mistake) else filled  # the node reports an invalid template
+    return (
+        name if isinstance(filled, TemplateProblem) else filled
+    )  # the node reports an invalid template
 
 
-def own_data(
-    situation: Situation,
+def per_slot_pinnings(
+    situation: PlanningContext,
     service: ServiceKey,
     spec: ServiceSpec,
     wanted: Mapping[int, NodeId | None],
@@ -184,7 +195,7 @@ def own_data(
         wanted: Its slots, with the node that holds the data which they share.
         held: Its tasks by slot.
     """
-    if not may_have_own_data(spec) or not volume_keys(situation, service, spec, 1):
+    if not may_have_per_slot_data(spec) or not volume_keys(situation, service, spec, 1):
         return {}
     pinnings = {}
     for slot, node_id in wanted.items():
@@ -196,13 +207,13 @@ def own_data(
                 f"is on {there}: it cannot run until both are on one node"
             )
             note = Note(f"{service.project}/{service.service}", message)
-            pinning = Pinning(pinning.node_id, is_torn=True, notes=(note,))
+            pinning = Pinning(pinning.node_id, is_unsatisfiable=True, notes=(note,))
         pinnings[slot] = pinning
     return pinnings
 
 
 def pinning_of(
-    situation: Situation,
+    situation: PlanningContext,
     service: ServiceKey,
     spec: ServiceSpec,
     items: Iterable[AssignedTask],
@@ -237,17 +248,19 @@ def pinning_of(
     nodes = sorted({pin.node_id for pin in kept})
     if len(nodes) > 1:
         notes = (_split_data_note(situation, service, kept), *notes)
-        return Pinning(is_torn=True, verdicts=verdicts, notes=notes)
+        return Pinning(is_unsatisfiable=True, verdicts=verdicts, notes=notes)
     renewed = {VolumeKey(pin.project, pin.volume) for pin in released}
     open_keys = tuple(key for key in keys if key not in stored or key in renewed)
     is_shared = len(local) < len(known)
     node_id = nodes[0] if nodes else _node_for_new_data(situation, items, open_keys)
     if released:
-        empty = empty_nodes(situation, released)
+        empty = nodes_without_copy(situation, released)
         node_id = node_id if nodes or node_id in empty else None
         if node_id not in empty and (nodes or not _is_any_eligible(situation, spec, empty)):
             notes += tuple(_no_empty_node_note(situation, service, pin) for pin in released)
-            return Pinning(node_id, open_keys, is_torn=True, verdicts=verdicts, notes=notes)
+            return Pinning(
+                node_id, open_keys, is_unsatisfiable=True, verdicts=verdicts, notes=notes
+            )
     if node_id is None:
         is_open = bool(open_keys)
         return Pinning(pins=open_keys, is_open=is_open, is_shared=is_shared, verdicts=verdicts)
@@ -266,7 +279,7 @@ def pinning_of(
     return Pinning(node_id, open_keys, is_shared=is_shared, verdicts=verdicts, notes=notes)
 
 
-def local_pins(situation: Situation, keys: Iterable[VolumeKey]) -> list[VolumePin]:
+def local_pins(situation: PlanningContext, keys: Iterable[VolumeKey]) -> list[VolumePin]:
     """Return the stored pins of those volumes and paths whose data is on one node."""
     stored = situation.snapshot.volume_pins
     pins = (_with_reported_export(situation, stored[key]) for key in keys if key in stored)
@@ -274,7 +287,7 @@ def local_pins(situation: Situation, keys: Iterable[VolumeKey]) -> list[VolumePi
 
 
 def released_pins(
-    situation: Situation, service: ServiceKey, pins: Sequence[VolumePin], slot: int = 0
+    situation: PlanningContext, service: ServiceKey, pins: Sequence[VolumePin], slot: int = 0
 ) -> list[VolumePin]:
     """Return those of a task's pins whose volumes start empty with its next task.
 
@@ -290,7 +303,9 @@ def released_pins(
     return [*removed, *lost] if is_released else removed
 
 
-def _is_loss_accepted(situation: Situation, service: ServiceKey, pin: VolumePin, slot: int) -> bool:
+def _is_loss_accepted(
+    situation: PlanningContext, service: ServiceKey, pin: VolumePin, slot: int
+) -> bool:
     if not _accepts_loss(situation, service) or _service_refusing_loss(
         situation, service, pin, slot
     ):
@@ -302,18 +317,18 @@ def _is_loss_accepted(situation: Situation, service: ServiceKey, pin: VolumePin,
     )
 
 
-def _accepts_loss(situation: Situation, service: ServiceKey) -> bool:
+def _accepts_loss(situation: PlanningContext, service: ServiceKey) -> bool:
     """Return whether the newest revision accepts; that of a rollback may be outdated."""
     record = situation.snapshot.services.get(service)
     return record is not None and record.spec.dray.volume_loss is VolumeLoss.ACCEPT
 
 
 def _service_refusing_loss(
-    situation: Situation, service: ServiceKey, pin: VolumePin, slot: int
+    situation: PlanningContext, service: ServiceKey, pin: VolumePin, slot: int
 ) -> ServiceKey | None:
     """Return a service that does not accept the loss of a volume, or of one that goes with it."""
     mounted = {
-        key: set(task_keys(situation, key, record.spec, slot or 1))
+        key: set(task_volume_keys(situation, key, record.spec, slot or 1))
         for key, record in situation.snapshot.services.items()
         if key.project == service.project and record.spec.mode.kind not in GLOBAL_KINDS
     }
@@ -327,7 +342,9 @@ def _service_refusing_loss(
     return None
 
 
-def empty_nodes(situation: Situation, pins: Collection[VolumePin]) -> frozenset[NodeId]:
+def nodes_without_copy(
+    situation: PlanningContext, pins: Collection[VolumePin]
+) -> frozenset[NodeId]:
     """Return the nodes where all of these volumes would start empty."""
     snapshot, nodes = situation.snapshot, situation.observed.nodes
     # Replicas that are kept apart have a pin each for one path: any stale copy there counts.
@@ -341,20 +358,24 @@ def empty_nodes(situation: Situation, pins: Collection[VolumePin]) -> frozenset[
         node_id
         for node_id in snapshot.nodes
         if all(may_start_empty(snapshot, nodes, pin, node_id) for pin in pins)
-        and not any(copy_on(snapshot, pin, node_id) for pin in siblings)
+        and not any(stale_copy_on(snapshot, pin, node_id) for pin in siblings)
     )
 
 
-def _is_any_eligible(situation: Situation, spec: ServiceSpec, node_ids: Iterable[NodeId]) -> bool:
+def _is_any_eligible(
+    situation: PlanningContext, spec: ServiceSpec, node_ids: Iterable[NodeId]
+) -> bool:
     """Return whether one of these nodes takes new tasks and meets a service's conditions."""
     return any(
-        suits(spec, situation.snapshot.nodes[node_id], node.info, has_task=True)
+        is_eligible(spec, situation.snapshot.nodes[node_id], node.info, has_task=True)
         for node_id in node_ids
         if situation.accepts_new(node_id) and (node := situation.node(node_id)) and node.info
     )
 
 
-def nodes_with(situation: Situation, keys: Iterable[VolumeKey]) -> frozenset[NodeId] | None:
+def nodes_with_network_data(
+    situation: PlanningContext, keys: Iterable[VolumeKey]
+) -> frozenset[NodeId] | None:
     """Return the nodes that have mounted all of this data that is on network file systems.
 
     None: none of it is. Data that has no pin yet counts as network data if any node says so.
@@ -373,7 +394,7 @@ def nodes_with(situation: Situation, keys: Iterable[VolumeKey]) -> frozenset[Nod
     return common
 
 
-def is_on_network(situation: Situation, key: VolumeKey) -> bool:
+def is_on_network(situation: PlanningContext, key: VolumeKey) -> bool:
     """Return whether data is on a network file system, so that it pins nothing to one node."""
     if not _is_path(key):
         return False
@@ -388,12 +409,12 @@ def _is_path(key: VolumeKey) -> bool:
     return key.volume.startswith("/")
 
 
-def _is_mount_known(situation: Situation, node_id: NodeId, key: VolumeKey) -> bool:
+def _is_mount_known(situation: PlanningContext, node_id: NodeId, key: VolumeKey) -> bool:
     """Return whether the node has reported whether this path is local or a network mount."""
     return not _is_path(key) or situation.network.place(node_id, key.volume) is not None
 
 
-def _with_reported_export(situation: Situation, pin: VolumePin) -> VolumePin:
+def _with_reported_export(situation: PlanningContext, pin: VolumePin) -> VolumePin:
     """Return a pin updated with the export that its node reports at that path.
 
     If the node reports none, or is unknown, the stored export holds: it may not be mounted yet.
@@ -409,15 +430,17 @@ def _with_reported_export(situation: Situation, pin: VolumePin) -> VolumePin:
 
 
 def _node_for_new_data(
-    situation: Situation, items: Iterable[AssignedTask], keys: Iterable[VolumeKey]
+    situation: PlanningContext, items: Iterable[AssignedTask], keys: Iterable[VolumeKey]
 ) -> NodeId | None:
     """Return the node of the first task if new data belongs there, or None."""
-    home = first_home(situation, items) if keys else None
-    nodes = None if home is None else nodes_with(situation, keys)
+    home = first_task_node(situation, items) if keys else None
+    nodes = None if home is None else nodes_with_network_data(situation, keys)
     return home if nodes is None or home in nodes else None
 
 
-def external_pins(situation: Situation, service: ServiceKey, spec: ServiceSpec) -> list[VolumePin]:
+def external_pins(
+    situation: PlanningContext, service: ServiceKey, spec: ServiceSpec
+) -> list[VolumePin]:
     """Return the pins of a service's external volumes that other projects have created.
 
     A volume that exists on several nodes does not pin.
@@ -447,18 +470,18 @@ def is_local(volume: VolumeSpec) -> bool:
     return not volume.external and volume.driver in ("", "local") and not is_shared
 
 
-def is_lost(situation: Situation, node_id: NodeId) -> bool:
+def is_lost(situation: PlanningContext, node_id: NodeId) -> bool:
     """Return whether a node is down or was removed, and its data with it."""
     return is_node_lost(situation.snapshot, situation.observed.nodes, node_id)
 
 
-def first_home(situation: Situation, items: Iterable[AssignedTask]) -> NodeId | None:
+def first_task_node(situation: PlanningContext, items: Iterable[AssignedTask]) -> NodeId | None:
     """Return the node of the service's first task, which must have created its data, or None."""
     homes = [item for item in items if not item.task.stop and not situation.is_given_up(item)]
     return min(homes, key=lambda task: task.task.task_id).node_id if homes else None
 
 
-def _pin_updates(situation: Situation, pins: list[VolumePin]) -> Iterator[VerdictChange]:
+def _pin_updates(situation: PlanningContext, pins: list[VolumePin]) -> Iterator[VerdictChange]:
     """Yield the changes of pins that follow from the reports of nodes."""
     snapshot, nodes = situation.snapshot, situation.observed.nodes
     for pin in pins:
@@ -469,19 +492,21 @@ def _pin_updates(situation: Situation, pins: list[VolumePin]) -> Iterator[Verdic
         elif pin.is_given_up and node is not None and node.condition is NodeCondition.READY:
             yield VerdictPut(replace(pin, is_given_up=False), "its node is back")
         elif pin.stale_copies:
-            left = [c for c in pin.stale_copies if not is_gone(snapshot, nodes, pin.volume, c)]
+            left = [c for c in pin.stale_copies if not is_copy_gone(snapshot, nodes, pin.volume, c)]
             if len(left) < len(pin.stale_copies):
                 yield VerdictPut(replace(pin, stale_copies=tuple(left)), "a stale copy is gone")
 
 
-def _split_data_note(situation: Situation, service: ServiceKey, pins: list[VolumePin]) -> Note:
+def _split_data_note(
+    situation: PlanningContext, service: ServiceKey, pins: list[VolumePin]
+) -> Note:
     where = ", ".join(f"{pin.volume} on {node_label(situation.snapshot, pin)}" for pin in pins)
     message = f"its data is on different nodes ({where}): move it to one node, or it cannot run"
     return Note(f"{service.project}/{service.service}", message)
 
 
 def _waiting_notes(
-    situation: Situation, service: ServiceKey, pins: list[VolumePin]
+    situation: PlanningContext, service: ServiceKey, pins: list[VolumePin]
 ) -> Iterator[Note]:
     """Yield the notes of a service whose data is out of reach."""
     subject = f"{service.project}/{service.service}"
@@ -503,20 +528,20 @@ def _waiting_notes(
             yield Note(subject, message)
 
 
-def _whereabouts(situation: Situation, pin: VolumePin) -> str:
+def _whereabouts(situation: PlanningContext, pin: VolumePin) -> str:
     if pin.is_removed:
         return "whose current copy was removed"
     state = "down" if situation.is_registered(pin.node_id) else "removed"
     return f"which is on {node_label(situation.snapshot, pin)} ({state})"
 
 
-def _no_empty_node_note(situation: Situation, service: ServiceKey, pin: VolumePin) -> Note:
+def _no_empty_node_note(situation: PlanningContext, service: ServiceKey, pin: VolumePin) -> Note:
     """Return the note of a service that may start empty, but has no node for it."""
     snapshot = situation.snapshot
     label = volume_label(snapshot, pin)
     message = f"{service.service} needs volume {label}, {_whereabouts(situation, pin)}, "
     message += "and no suitable node can start it empty"
-    stale = stale_nodes(snapshot, situation.observed.nodes, pin)
+    stale = nodes_with_stale_copy(snapshot, situation.observed.nodes, pin)
     if stale:
         stale.sort(key=lambda node_id: (is_lost(situation, node_id), situation.node_name(node_id)))
         name = situation.node_name(stale[0])

@@ -5,25 +5,27 @@ from __future__ import annotations
 from typing import Final
 
 from dray.model import Health, PortProtocol, ServiceKey, ServiceRecord, ServiceSpec
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.rollout import Traffic
-from dray.scheduler.planning.rollout.canary import counted
+from dray.scheduler.planning.rollout.canary import split_request_counts
 from dray.scheduler.planning.rollout.evidence import TaskEvidence
 
 __all__ = ["traffic_of"]
 
-MEASURED_WITHIN_S: Final = 30.0  # after a task's start; a node of an older release never measures
+PORT_REPORT_TIMEOUT_S: Final = (
+    30.0  # after a task's start; a node of an older release never measures
+)
 _EPHEMERAL_PORT_MIN: Final = 32_768  # Linux picks ports from here on at random
 
 
-def traffic_of(situation: Situation, record: ServiceRecord) -> Traffic | None:
+def traffic_of(situation: PlanningContext, record: ServiceRecord) -> Traffic | None:
     """Return a service's request counts and promotion state; None without canary updates."""
     if record.spec.dray.canary is None or not record.spec.mode.replicas:
         return None
     key = ServiceKey(record.project, record.spec.name)
-    old, new = counted(
+    old, new = split_request_counts(
         situation.observed.requests.get(key, {}),
-        lambda revision: situation.same_work(key, revision, record.revision),
+        lambda revision: situation.are_revisions_equivalent(key, revision, record.revision),
     )
     project = situation.snapshot.projects.get(record.project)
     step = next(
@@ -31,7 +33,7 @@ def traffic_of(situation: Situation, record: ServiceRecord) -> Traffic | None:
             promotion.step
             for promotion in (project.promotions if project else ())
             if promotion.service == record.spec.name
-            and situation.same_work(key, promotion.service_revision, record.revision)
+            and situation.are_revisions_equivalent(key, promotion.service_revision, record.revision)
         ),
         0,
     )
@@ -41,7 +43,7 @@ def traffic_of(situation: Situation, record: ServiceRecord) -> Traffic | None:
     )
 
 
-def _evidence(situation: Situation, record: ServiceRecord) -> TaskEvidence:
+def _evidence(situation: PlanningContext, record: ServiceRecord) -> TaskEvidence:
     """Return what nodes report of the new tasks that serve, compared with the old ones."""
     key = ServiceKey(record.project, record.spec.name)
     rollout = situation.snapshot.rollouts.get(key)
@@ -55,15 +57,17 @@ def _evidence(situation: Situation, record: ServiceRecord) -> TaskEvidence:
         if attempt is None or task.task.stop or not situation.serves(task):
             continue
         revision = task.task.service_revision
-        if situation.same_work(key, revision, record.revision):
+        if situation.are_revisions_equivalent(key, revision, record.revision):
             is_healthy |= attempt.health is Health.HEALTHY
             has_replied |= usage is not None and usage.has_replied
             if usage is not None and usage.has_listening_ports:
                 new_ports.append(set(usage.listening_ports))
             else:
                 age_s = situation.now_unix_s - attempt.started_unix_s
-                is_unmeasured |= abs(age_s) < MEASURED_WITHIN_S
-        elif usage is not None and situation.same_work(key, revision, rollout.from_revision):
+                is_unmeasured |= abs(age_s) < PORT_REPORT_TIMEOUT_S
+        elif usage is not None and situation.are_revisions_equivalent(
+            key, revision, rollout.from_revision
+        ):
             old_ports.update(usage.listening_ports)
     needed = _needed_ports(record.spec, old_ports)
     closed = min((port for ports in new_ports for port in needed - ports), default=0)
@@ -82,7 +86,7 @@ def _needed_ports(spec: ServiceSpec, old_ports: set[int]) -> set[int]:
     return {port for port in old_ports if port < _EPHEMERAL_PORT_MIN}
 
 
-def _outdated_node_message(situation: Situation) -> str:
+def _outdated_node_message(situation: PlanningContext) -> str:
     """Return a message naming a node that is too old to split traffic; empty if there is none."""
     for node_id, record in sorted(situation.snapshot.nodes.items()):
         node = situation.node(node_id)

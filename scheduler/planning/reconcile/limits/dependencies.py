@@ -22,7 +22,7 @@ from dray.model import (
     ServiceKey,
     ServiceRecord,
 )
-from dray.scheduler.planning.reconcile.inputs.situation import AssignedTask, Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import AssignedTask, PlanningContext
 from dray.views import RolloutState
 
 __all__ = ["unmet_dependency", "unmet_for_update"]
@@ -33,7 +33,7 @@ _FAILED_ROLLOUTS = frozenset(
 )
 
 
-def unmet_dependency(situation: Situation, record: ServiceRecord) -> str:
+def unmet_dependency(situation: PlanningContext, record: ServiceRecord) -> str:
     """Return what a service without tasks, or a changed job, waits for; empty: nothing.
 
     Args:
@@ -45,7 +45,9 @@ def unmet_dependency(situation: Situation, record: ServiceRecord) -> str:
     key = ServiceKey(record.project, record.spec.name)
     is_job = record.spec.mode.kind in JOB_KINDS
     tasks = _tasks(situation, key)
-    if tasks and (not is_job or any(situation.does_work(task, record.revision) for task in tasks)):
+    if tasks and (
+        not is_job or any(situation.matches_revision(task, record.revision) for task in tasks)
+    ):
         return ""
     project = situation.snapshot.projects.get(record.project)
     if project is not None and project.spec.gang and not tasks:
@@ -57,7 +59,7 @@ def unmet_dependency(situation: Situation, record: ServiceRecord) -> str:
     return _first_unmet(situation, record, _deployment_of(situation, record), is_update=False)
 
 
-def unmet_for_update(situation: Situation, record: ServiceRecord) -> str:
+def unmet_for_update(situation: PlanningContext, record: ServiceRecord) -> str:
     """Return what the update of a running service waits for; empty: nothing.
 
     Args:
@@ -67,7 +69,7 @@ def unmet_for_update(situation: Situation, record: ServiceRecord) -> str:
     return _first_unmet(situation, record, record, is_update=True)
 
 
-def _deployment_of(situation: Situation, record: ServiceRecord) -> ServiceRecord | None:
+def _deployment_of(situation: PlanningContext, record: ServiceRecord) -> ServiceRecord | None:
     """Return the revision that starting a service deploys; None for a routine run of a job.
 
     Only the first scheduled run of a revision deploys it. A nightly backup must not stop because
@@ -88,7 +90,11 @@ def _deployment_of(situation: Situation, record: ServiceRecord) -> ServiceRecord
 
 
 def _first_unmet(
-    situation: Situation, record: ServiceRecord, deployed: ServiceRecord | None, *, is_update: bool
+    situation: PlanningContext,
+    record: ServiceRecord,
+    deployed: ServiceRecord | None,
+    *,
+    is_update: bool,
 ) -> str:
     """Return the first thing to wait for: a direct condition, or a pending change at any depth."""
     for via, dependency, other in _transitive_dependencies(situation, record):
@@ -113,7 +119,7 @@ def _first_unmet(
 
 
 def _transitive_dependencies(
-    situation: Situation, record: ServiceRecord
+    situation: PlanningContext, record: ServiceRecord
 ) -> Iterator[tuple[str, Dependency, ServiceRecord]]:
     """Yield the dependencies that have tasks, direct ones first.
 
@@ -135,19 +141,25 @@ def _transitive_dependencies(
 
 
 def _pending_update(
-    situation: Situation, other: ServiceRecord, dependency: Dependency, deployed: ServiceRecord
+    situation: PlanningContext,
+    other: ServiceRecord,
+    dependency: Dependency,
+    deployed: ServiceRecord,
 ) -> str:
     """Return the update of a dependency that must finish first, in words; empty: there is none."""
     key = ServiceKey(other.project, dependency.service)
     live = _live_tasks(situation, key)
-    new = [task for task in live if situation.does_work(task, other.revision)]
+    new = [task for task in live if situation.matches_revision(task, other.revision)]
     has_old = any(
-        not situation.does_work(task, other.revision) and not situation.has_reported_end(task)
+        not situation.matches_revision(task, other.revision)
+        and not situation.has_reported_end(task)
         for task in live
     )
     rollout = situation.snapshot.rollouts.get(key)
     pending = f"the update of {key.service} to finish"
-    if rollout is None or not situation.same_work(key, rollout.to_revision, other.revision):
+    if rollout is None or not situation.are_revisions_equivalent(
+        key, rollout.to_revision, other.revision
+    ):
         return pending if has_old else ""
     if rollout.state in _FAILED_ROLLOUTS:
         # What was applied after the failure is meant for the revision that still runs.
@@ -162,7 +174,7 @@ def _pending_update(
     return pending if has_old or replacing - ready else ""
 
 
-def _unmet_condition(situation: Situation, key: ServiceKey, dependency: Dependency) -> str:
+def _unmet_condition(situation: PlanningContext, key: ServiceKey, dependency: Dependency) -> str:
     """Return the condition that no task of a dependency meets, in words; empty: one does."""
     tasks = _live_tasks(situation, key)
     if any(_meets(situation, task, dependency.condition) for task in tasks):
@@ -177,7 +189,7 @@ def _unmet_condition(situation: Situation, key: ServiceKey, dependency: Dependen
     return f"a task of {key.service} to run and its health check to succeed"
 
 
-def _meets(situation: Situation, task: AssignedTask, condition: DependencyCondition) -> bool:
+def _meets(situation: PlanningContext, task: AssignedTask, condition: DependencyCondition) -> bool:
     attempt = situation.attempt(task)
     if attempt is None:
         return False
@@ -188,11 +200,11 @@ def _meets(situation: Situation, task: AssignedTask, condition: DependencyCondit
     return attempt.state in _STARTED_STATES
 
 
-def _tasks(situation: Situation, key: ServiceKey) -> list[AssignedTask]:
+def _tasks(situation: PlanningContext, key: ServiceKey) -> list[AssignedTask]:
     return [task for tasks in situation.held.get(key, {}).values() for task in tasks]
 
 
-def _live_tasks(situation: Situation, key: ServiceKey) -> list[AssignedTask]:
+def _live_tasks(situation: PlanningContext, key: ServiceKey) -> list[AssignedTask]:
     """Return the tasks of a service that are neither stopping nor lost with their node."""
     return [
         task
@@ -201,26 +213,28 @@ def _live_tasks(situation: Situation, key: ServiceKey) -> list[AssignedTask]:
     ]
 
 
-def _lacks_health_check(situation: Situation, tasks: list[AssignedTask]) -> bool:
+def _lacks_health_check(situation: PlanningContext, tasks: list[AssignedTask]) -> bool:
     attempts = [attempt for task in tasks if (attempt := situation.attempt(task))]
     running = [attempt for attempt in attempts if attempt.state is AttemptState.RUNNING]
     return bool(running) and all(attempt.health is Health.NONE for attempt in running)
 
 
-def _has_failed(situation: Situation, other: ServiceKey) -> bool:
+def _has_failed(situation: PlanningContext, other: ServiceKey) -> bool:
     """Return whether a dependency has failed: its job, its update, a task, or a health check."""
     record = situation.snapshot.services[other]
     rollout = situation.snapshot.rollouts.get(other)
     if rollout and rollout.to_revision == record.revision and rollout.state in _FAILED_ROLLOUTS:
         return True
     for slot, verdict in situation.snapshot.job_verdicts.items():
-        is_current = slot.service_key == other and situation.same_work(
+        is_current = slot.service_key == other and situation.are_revisions_equivalent(
             other, verdict.service_revision, record.revision
         )
         if is_current and verdict.exit_code != 0:
             return True
     tasks = [
-        task for task in _tasks(situation, other) if situation.does_work(task, record.revision)
+        task
+        for task in _tasks(situation, other)
+        if situation.matches_revision(task, record.revision)
     ]
     attempts = [attempt for task in tasks if (attempt := situation.attempt(task))]
     return any(
@@ -231,13 +245,13 @@ def _has_failed(situation: Situation, other: ServiceKey) -> bool:
     )
 
 
-def _has_completed(situation: Situation, other: ServiceKey, record: ServiceRecord) -> bool:
+def _has_completed(situation: PlanningContext, other: ServiceKey, record: ServiceRecord) -> bool:
     """Return whether all slots of a job have completed, and at least one has."""
     verdicts = [
         verdict
         for slot, verdict in situation.snapshot.job_verdicts.items()
         if slot.service_key == other
-        and situation.same_work(other, verdict.service_revision, record.revision)
+        and situation.are_revisions_equivalent(other, verdict.service_revision, record.revision)
     ]
     wanted = record.spec.mode.replicas or len(verdicts)
     done = {verdict.slot.slot for verdict in verdicts if verdict.exit_code == 0}

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
-__all__ = ["held_back", "is_disturbed"]
+__all__ = ["is_disrupted", "slots_over_budget"]
 
 
-def held_back(
-    situation: Situation,
+def slots_over_budget(
+    situation: PlanningContext,
     unavailable_max: int | None,
     wanted: Iterable[int],
     held: Mapping[int, list[AssignedTask]],
@@ -36,7 +36,7 @@ def held_back(
     disturbed = 0
     for number in wanted:
         items = held.get(number, [])
-        if is_disturbed(situation, items):
+        if is_disrupted(situation, items):
             disturbed += 1
         elif any(
             situation.is_drained(item.node_id) or item.task.task_id in situation.leaving
@@ -47,7 +47,7 @@ def held_back(
     return frozenset(sorted(leaving)[max(0, unavailable_max - disturbed) :])
 
 
-def is_disturbed(situation: Situation, items: Iterable[AssignedTask]) -> bool:
+def is_disrupted(situation: PlanningContext, items: Iterable[AssignedTask]) -> bool:
     """Return whether a slot with these tasks does not serve, or is being moved."""
     live = [item for item in items if not item.task.stop]
     return len(live) != 1 or not situation.serves(live[0])

@@ -9,14 +9,14 @@ from collections.abc import Collection, Mapping
 
 from dray.model import AttemptState
 from dray.names import TaskId
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
 __all__ = ["find_stand_ins"]
 
 
 def find_stand_ins(
-    situation: Situation, wanted: Collection[int], held: Mapping[int, list[AssignedTask]]
+    situation: PlanningContext, wanted: Collection[int], held: Mapping[int, list[AssignedTask]]
 ) -> set[TaskId]:
     """Return the surplus tasks that keep running: one for each wanted slot that does not serve.
 
@@ -33,7 +33,7 @@ def find_stand_ins(
     return set(serving[:lacking])
 
 
-def _is_lacking(situation: Situation, items: list[AssignedTask]) -> bool:
+def _is_lacking(situation: PlanningContext, items: list[AssignedTask]) -> bool:
     """Return whether a slot has tasks, of which none serves, sleeps or has completed."""
     live = [item for item in items if not item.task.stop]
     attempts = [attempt for item in live if (attempt := situation.attempt(item))]

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 from dray.model import ServiceKey
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 
-__all__ = ["waits_of_singleton"]
+__all__ = ["singleton_wait_messages"]
 
 
-def waits_of_singleton(situation: Situation, key: ServiceKey) -> Iterator[str]:
+def singleton_wait_messages(situation: PlanningContext, key: ServiceKey) -> Iterator[str]:
     """Yield why no other task of a singleton may start yet, and until when."""
     for items in situation.held.get(key, {}).values():
         for item in items:

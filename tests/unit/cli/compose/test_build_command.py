@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import pytest
 
-from dray.cli.compose.build_command import build_command, in_order, must_build
+from dray.cli.compose.build_command import build_command, order_builds, select_builds
 from dray.cli.compose.docker_client import local_images
-from dray.cli.compose.images import built
+from dray.cli.compose.images import build_images
 from dray.cli.context import Context
 from dray.compose import Build, Loaded
 from dray.compose.treatment.lookup import ROWS, Executor
@@ -127,7 +127,7 @@ def test_an_engine_that_is_away_holds_up_no_images_of_registries(docker: Path) -
     config = {"services": {"web": {"image": "shop/web:1"}}}
     loaded = Loaded(project, config, (Build("web", "shop/web:1", {}),))
     given = argparse.Namespace(no_build=True, dry_run=False)
-    assert built(given, Context.__new__(Context), loaded) == (loaded, {})
+    assert build_images(given, Context.__new__(Context), loaded) == (loaded, {})
 
 
 def test_an_engine_that_hangs_is_told(docker: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -143,8 +143,8 @@ def test_what_others_build_on_is_built_first() -> None:
     base = {"additional_contexts": {"base": "service:zbase"}}
     circle = {"additional_contexts": {"web": "service:web"}}
     builds = [Build("other", "o", {}), Build("web", "w", base), Build("zbase", "z", circle)]
-    assert [each.service for each in in_order(builds, {"web"})] == ["zbase", "web"]
-    assert len(in_order(builds, {"web", "other", "zbase"})) == 3
+    assert [each.service for each in order_builds(builds, {"web"})] == ["zbase", "web"]
+    assert len(order_builds(builds, {"web", "other", "zbase"})) == 3
 
 
 def test_what_is_built() -> None:
@@ -152,6 +152,6 @@ def test_what_is_built() -> None:
     builds = [Build(name, f"shop-{name}", {}) for name in ("a", "b", "c")]
     services: dict[str, Any] = {"a": {}, "b": {}, "c": {"pull_policy": "build"}}
     present = frozenset({"shop-a", "shop-c"})
-    chosen = must_build(builds, services, present, is_forced=False)
+    chosen = select_builds(builds, services, present, is_forced=False)
     assert [each.service for each in chosen] == ["b", "c"]
-    assert len(must_build(builds, services, present, is_forced=True)) == 3
+    assert len(select_builds(builds, services, present, is_forced=True)) == 3

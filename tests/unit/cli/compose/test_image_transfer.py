@@ -11,7 +11,7 @@ import pytest
 
 import dray.cli.compose.image_transfer
 from dray.cli.compose.docker_client import LocalImage, _local_image
-from dray.cli.compose.image_transfer import by_content, send_images, to_send
+from dray.cli.compose.image_transfer import images_to_send, send_images, with_content_references
 from dray.compose import Build
 from dray.errors import Unavailable
 from dray.images import is_sent, sent_reference
@@ -38,14 +38,14 @@ def test_only_images_without_a_registry_are_sent() -> None:
     builds = tuple(Build("web", image, {}) for image in ("web:1", "example.com/web:1", "gone:1"))
     digest = "sha256:fe"
     images = {"web:1": LocalImage(ID), "example.com/web:1": LocalImage(ID, digest)}
-    assert to_send(builds, images) == {"web:1-dray-0123456789ab": ID}
+    assert images_to_send(builds, images) == {"web:1-dray-0123456789ab": ID}
     services = []
     for image in ("web:1", "example.com/web:1", "busybox"):
         service = a_service()
         container = service.task.container
         container = replace(container, image=replace(container.image, reference=image))
         services.append(replace(service, task=replace(service.task, container=container)))
-    project = by_content(ProjectSpec("shop", services=tuple(services)), images)
+    project = with_content_references(ProjectSpec("shop", services=tuple(services)), images)
     assert [each.task.container.image.reference for each in project.services] == [
         "web:1-dray-0123456789ab",
         "example.com/web:1@sha256:fe",
@@ -101,7 +101,9 @@ def test_a_build_that_comes_to_the_same_is_the_same_image() -> None:
         "sha256:aa", "sha256:fe"
     )
     builds = (Build("web", "web", {}),)
-    assert to_send(builds, {"web": first}) == {sent_reference("web", first.content): "sha256:aa"}
+    assert images_to_send(builds, {"web": first}) == {
+        sent_reference("web", first.content): "sha256:aa"
+    }
 
 
 class Election:
@@ -131,7 +133,7 @@ async def test_nodes_that_a_new_leader_has_not_heard_of_yet_get_images(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Else tasks would be refused there: nobody else has the image."""
-    monkeypatch.setattr(dray.cli.compose.image_transfer, "LOOK_AGAIN_S", 0.001)
+    monkeypatch.setattr(dray.cli.compose.image_transfer, "POLL_INTERVAL_S", 0.001)
     ready, unknown, down = NodeCondition.READY, NodeCondition.UNKNOWN, NodeCondition.DOWN
     cluster = Election((unknown,) * 3, (ready, unknown, unknown), (ready, ready, down))
     await send_images(cluster, {"web:1": ID}, io.StringIO())  # type: ignore[arg-type]
@@ -140,6 +142,6 @@ async def test_nodes_that_a_new_leader_has_not_heard_of_yet_get_images(
 
 async def test_without_any_node_nothing_is_applied(monkeypatch: pytest.MonkeyPatch) -> None:
     """The command says so before it changes the project."""
-    monkeypatch.setattr(dray.cli.compose.image_transfer, "ONE_WITHIN_S", 0.0)
+    monkeypatch.setattr(dray.cli.compose.image_transfer, "FIRST_NODE_TIMEOUT_S", 0.0)
     with pytest.raises(Unavailable, match="no node can be reached"):
         await send_images(Election(()), {"web:1": ID}, io.StringIO())  # type: ignore[arg-type]

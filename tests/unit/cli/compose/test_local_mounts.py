@@ -10,7 +10,7 @@ import pytest
 
 from dray.cli.compose.local_files import read_source
 from dray.cli.compose.local_mounts import (
-    FOLDER_FILES_MAX,
+    DIRECTORY_FILES_MAX,
     LocalFile,
     LocalFiles,
     Source,
@@ -203,7 +203,7 @@ def test_a_folder_that_is_too_much_is_refused(tmp_path: Path) -> None:
         assert bool(refusal(tmp_path, "./site:/site:ro")) is (mount.kind is MountKind.BIND)
         return mount.kind is MountKind.BIND
 
-    for number in range(FOLDER_FILES_MAX):
+    for number in range(DIRECTORY_FILES_MAX):
         (folder / str(number)).write_text("x")
     assert not stays()
     (folder / "more").write_text("x")

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.compose.prepull import fetch_first
+from dray.cli.compose.prepull import prepull_images
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable, Unimplemented
@@ -79,7 +79,7 @@ async def fetch(cluster: Nodes, *services: ServiceSpec) -> str:
     context = Context(CliSettings.load({}, {}), io.StringIO(), err)
     project = ProjectSpec("shop", services or (a_service(image=NEW),))
     credentials = {"docker.io": b"{}"}
-    await fetch_first(cluster, context, project, credentials)  # type: ignore[arg-type]
+    await prepull_images(cluster, context, project, credentials)  # type: ignore[arg-type]
     return err.getvalue()
 
 

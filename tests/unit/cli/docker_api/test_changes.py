@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 
 from dray.cli.docker_api.core.changes import (
-    Place,
-    config_of,
+    ProjectKey,
     credentials,
-    network_of,
     node_change,
-    place_of,
-    secret_of,
+    parse_config,
+    parse_network,
+    parse_secret,
+    project_key_of,
 )
 from dray.cli.docker_api.core.names import NO_STACK
-from dray.cli.docker_api.core.requests import json_of
+from dray.cli.docker_api.core.requests import parse_body
 from dray.errors import InvalidRequest, Unimplemented
 from dray.model import Availability, ConfigSpec, IpamPool, NetworkSpec, SecretSpec
 from tests.builders import a_node
@@ -29,15 +29,15 @@ STACK = {"com.docker.stack.namespace": "shop"}
 @pytest.mark.parametrize(
     ("name", "labels", "place"),
     [
-        ("shop_web", STACK, Place("shop", "web")),
-        ("web", STACK, Place("shop", "web")),
-        ("shop_web", {}, Place(NO_STACK, "shop_web")),
-        ("web", None, Place(NO_STACK, "web")),
+        ("shop_web", STACK, ProjectKey("shop", "web")),
+        ("web", STACK, ProjectKey("shop", "web")),
+        ("shop_web", {}, ProjectKey(NO_STACK, "shop_web")),
+        ("web", None, ProjectKey(NO_STACK, "web")),
     ],
 )
-def test_places(name: str, labels: dict[str, str] | None, place: Place) -> None:
+def test_places(name: str, labels: dict[str, str] | None, place: ProjectKey) -> None:
     """The label of the stack decides."""
-    assert place_of({"Name": name, "Labels": labels}) == place
+    assert project_key_of({"Name": name, "Labels": labels}) == place
 
 
 def test_networks_secrets_and_configs() -> None:
@@ -45,19 +45,19 @@ def test_networks_secrets_and_configs() -> None:
     ipam = {"Config": [{"Subnet": "10.9.0.0/24"}, {"Subnet": ""}]}
     asked = {"Name": "shop_back", "Driver": "overlay", "Internal": True, "IPAM": ipam}
     pools = (IpamPool("10.9.0.0/24"),)
-    assert network_of(asked | {"Labels": STACK | {"a": "b"}}) == (
+    assert parse_network(asked | {"Labels": STACK | {"a": "b"}}) == (
         "shop",
         NetworkSpec("back", "shop_back", internal=True, ipam_pools=pools, labels=(("a", "b"),)),
     )
     data = base64.b64encode(b"hush").decode()
     asked = {"Name": "pw", "Data": data, "Labels": None}
-    assert secret_of(asked) == (NO_STACK, SecretSpec("pw", "pw", content=b"hush"))
+    assert parse_secret(asked) == (NO_STACK, SecretSpec("pw", "pw", content=b"hush"))
     template = {"Templating": {"Name": "golang"}}
     expected = ConfigSpec("pw", "pw", content=b"hush", template_driver="golang")
-    assert config_of(asked | template) == (NO_STACK, expected)
+    assert parse_config(asked | template) == (NO_STACK, expected)
     for wrong in ({"Name": ""}, {"Name": "pw", "Data": "?"}):
         with pytest.raises(InvalidRequest):
-            secret_of(wrong)
+            parse_secret(wrong)
 
 
 def test_nodes() -> None:
@@ -96,7 +96,7 @@ def test_credentials(told: dict[str, str], entry: dict[str, str] | None) -> None
 def test_requests_without_an_object_are_refused(body: bytes) -> None:
     """So are credentials, and those are not shown."""
     with pytest.raises(InvalidRequest):
-        json_of(body)
+        parse_body(body)
     with pytest.raises(InvalidRequest) as refused:
         credentials("c2VjcmV0", "web")
     assert "c2VjcmV0" not in str(refused.value)
@@ -107,4 +107,4 @@ def test_malformed_parts_are_refused() -> None:
     wrong: list[Any] = [{"Labels": 7}, {"Labels": {"a": 1}}, {"IPAM": []}, {"IPAM": {"Config": 1}}]
     for each in wrong:
         with pytest.raises(InvalidRequest):
-            network_of({"Name": "n"} | each)
+            parse_network({"Name": "n"} | each)

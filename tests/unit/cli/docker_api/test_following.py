@@ -16,7 +16,7 @@ import pytest
 from dray.addresses import HostPort
 from dray.cli.context import Context
 from dray.cli.docker_api.cluster import Cluster
-from dray.cli.docker_api.core.routes import target_of
+from dray.cli.docker_api.core.routes import route_request
 from dray.cli.docker_api.engine import Engine
 from dray.cli.docker_api.events import Events
 from dray.cli.docker_api.machine import Machine
@@ -26,7 +26,7 @@ from dray.clock import ManualClock
 from dray.errors import PermissionDenied, Unavailable
 from dray.model import ClusterRecord, Event, EventKind, EventLevel
 from dray.node.agent.core.identity import NodeConfig
-from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.data_directory import Disk
 from tests.builders import CLUSTER_ID, a_node, task_id
 
 OLD, NEW = HostPort("192.0.2.1", 7400), HostPort("192.0.2.2", 7400)
@@ -76,7 +76,7 @@ async def test_the_engines_events_go_on_while_the_cluster_refuses() -> None:
     events = Events(
         cast("Cluster", ClusterThatRefuses()), cast("Engine", EngineWithEvents()), clock
     )
-    answer = await events.stream(target_of("GET", "/events?since=1"))
+    answer = await events.stream(route_request("GET", "/events?since=1"))
     assert isinstance(answer, Stream)
     async with aclosing(answer.pieces) as pieces:
         assert await anext(pieces) == b"of the engine\n"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dray.cli.docker_api.core.wanted import _merged
+from dray.cli.docker_api.core.service_requests import _merged
 from dray.model import PublishedPort
 
 

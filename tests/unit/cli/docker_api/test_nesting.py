@@ -8,7 +8,7 @@ import pytest
 
 from dray.cli.docker_api.core.changes import credentials
 from dray.cli.docker_api.core.entries import parse_filters
-from dray.cli.docker_api.core.requests import json_of
+from dray.cli.docker_api.core.requests import parse_body
 from dray.errors import InvalidRequest
 
 DEEP = b"[" * 200_000
@@ -19,7 +19,7 @@ def test_filters_bodies_and_credentials() -> None:
     with pytest.raises(InvalidRequest, match="invalid filter"):
         parse_filters(DEEP.decode())
     with pytest.raises(InvalidRequest, match="not JSON"):
-        json_of(DEEP)
+        parse_body(DEEP)
     with pytest.raises(InvalidRequest, match="X-Registry-Auth"):
         credentials(base64.urlsafe_b64encode(DEEP).decode(), "web:1")
 
@@ -30,7 +30,7 @@ def test_half_of_a_surrogate_pair() -> None:
         parse_filters(r'{"name": ["\ud800"]}')
     for body in (rb'{"Env": ["A=\ud800"]}', rb'{"\udc00": 1}'):
         with pytest.raises(InvalidRequest, match="half of a surrogate pair"):
-            json_of(body)
+            parse_body(body)
     with pytest.raises(InvalidRequest, match="X-Registry-Auth"):
         credentials(base64.urlsafe_b64encode(rb'{"username": "\ud800"}').decode(), "web:1")
-    assert json_of(rb'{"Name": "\ud83d\ude00"}') == {"Name": "\N{GRINNING FACE}"}
+    assert parse_body(rb'{"Name": "\ud83d\ude00"}') == {"Name": "\N{GRINNING FACE}"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.docker_api.core.routes import Call, target_of
+from dray.cli.docker_api.core.routes import Call, route_request
 from dray.errors import InvalidRequest
 
 
@@ -25,7 +25,7 @@ from dray.errors import InvalidRequest
 )
 def test_what_is_swarms_goes_to_the_cluster(method: str, uri: str, call: Call, name: str) -> None:
     """With and without a version, and with the name that the path holds."""
-    found = target_of(method, uri)
+    found = route_request(method, uri)
     assert (found.call, found.name, found.instead) == (call, name, "")
 
 
@@ -46,20 +46,22 @@ def test_what_is_swarms_goes_to_the_cluster(method: str, uri: str, call: Call, n
 )
 def test_everything_else_is_the_engines(method: str, uri: str) -> None:
     """Also what is in no version of the API: the engine says so."""
-    found = target_of(method, uri)
+    found = route_request(method, uri)
     assert (found.call, found.instead, found.uri) == (None, "", uri)
 
 
 def test_what_is_missing_names_the_way_to_do_it() -> None:
     """Nobody is left with a refusal alone."""
-    found = target_of("POST", "/v1.41/swarm/init")
+    found = route_request("POST", "/v1.41/swarm/init")
     assert found.call is None
     assert "dray init" in found.instead
 
 
 def test_queries_are_read_as_docker_reads_them() -> None:
     """Switches are on unless they say no; times have fractions, and 0 is none."""
-    found = target_of("GET", "/v1.41/tasks/a/logs?follow=1&stdout=True&stderr=0&since=17.5&until=0")
+    found = route_request(
+        "GET", "/v1.41/tasks/a/logs?follow=1&stdout=True&stderr=0&since=17.5&until=0"
+    )
     assert found.version == (1, 41)
     assert [found.is_set(name) for name in ("follow", "stdout", "stderr", "tail")] == [
         True,
@@ -68,7 +70,7 @@ def test_queries_are_read_as_docker_reads_them() -> None:
         False,
     ]
     assert (found.unix_s("since"), found.unix_s("until")) == (17.5, None)
-    assert target_of("GET", "/info").version > (1, 52)
+    assert route_request("GET", "/info").version > (1, 52)
     for text in ("yesterday", "nan", "inf"):
         with pytest.raises(InvalidRequest):
-            target_of("GET", f"/events?since={text}").unix_s("since")
+            route_request("GET", f"/events?since={text}").unix_s("since")

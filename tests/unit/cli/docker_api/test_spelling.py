@@ -9,8 +9,8 @@ import pytest
 
 from dray.cli.docker_api.core.answers.service_specs import service_spec
 from dray.cli.docker_api.core.names import NO_STACK, ProjectNames, known_names
+from dray.cli.docker_api.core.service_requests import changed_service, new_service
 from dray.cli.docker_api.core.spelling import SPELLING_LABEL
-from dray.cli.docker_api.core.wanted import changed_service, new_service
 from dray.model import ConfigSpec, ProjectSpec, SecretSpec, UpdatePolicy
 
 PROJECT = ProjectSpec(

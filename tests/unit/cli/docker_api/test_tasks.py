@@ -7,7 +7,11 @@ from typing import Any
 
 import pytest
 
-from dray.cli.docker_api.core.answers.tasks import TaskContext, task_entry, with_last_resort
+from dray.cli.docker_api.core.answers.tasks import (
+    TaskContext,
+    task_entry,
+    with_unreachable_fallback,
+)
 from dray.cli.docker_api.core.names import ProjectNames
 from dray.model import (
     AttemptReport,
@@ -81,7 +85,7 @@ def test_what_nobody_hears_counts_while_nothing_else_runs() -> None:
         a_task(AttemptState.RUNNING, is_stopping=True): "running",
         silent: "running",
     }.items():
-        found = task_entry(with_last_resort([silent, other])[0], context()).json["Status"]
+        found = task_entry(with_unreachable_fallback([silent, other])[0], context()).json["Status"]
         assert (found["State"], "n1" in found.get("Err", "")) == (state, state == "orphaned")
 
 

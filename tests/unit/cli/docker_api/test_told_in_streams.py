@@ -9,9 +9,9 @@ import pytest
 from dray.cli.docker_api.core.answers.log_frames import LogFormat, log_line
 from dray.cli.docker_api.core.answers.swarm_events import (
     event_message,
-    is_engine_wanted,
-    is_swarm_wanted,
-    is_wanted,
+    matches_filters,
+    wants_engine_events,
+    wants_swarm_events,
 )
 from dray.cli.docker_api.core.entries import parse_filters
 from dray.cli.docker_api.core.names import service_id
@@ -93,5 +93,5 @@ def test_filters_of_events(
     found = parse_filters(json.dumps(filters))
     message = event_message(an_event(EventKind.SERVICE, "shop/web", "service scaled"), {})
     assert message is not None
-    assert (is_swarm_wanted(found), is_engine_wanted(found)) == (of_swarm, of_engine)
-    assert is_wanted(message, found) is has_event
+    assert (wants_swarm_events(found), wants_engine_events(found)) == (of_swarm, of_engine)
+    assert matches_filters(message, found) is has_event

@@ -11,9 +11,9 @@ import pytest
 
 from dray.cli.docker_api.core.answers.service_specs import service_spec
 from dray.cli.docker_api.core.names import NO_STACK, ProjectNames, known_names
-from dray.cli.docker_api.core.requests import json_of
+from dray.cli.docker_api.core.requests import parse_body
+from dray.cli.docker_api.core.service_requests import changed_service, new_service
 from dray.cli.docker_api.core.values import object_id
-from dray.cli.docker_api.core.wanted import changed_service, new_service
 from dray.errors import InvalidRequest, NotFound
 from dray.model import (
     Healthcheck,
@@ -164,7 +164,7 @@ def test_fields_are_read_in_any_letter_case() -> None:
             }
         }
     }"""
-    found = new_service("api", json_of(body), NAMES, KNOWN).service
+    found = new_service("api", parse_body(body), NAMES, KNOWN).service
     assert found.mode.replicas == 5
     assert found.labels == (("Name", "b"), ("name", "a"))
     assert found.task.container.image.reference == "api:1"

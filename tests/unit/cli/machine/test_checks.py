@@ -56,7 +56,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> None:
 def said(root: Path, **options: Any) -> str:
     """Return the report about a machine."""
     asked = {"advertise": "192.0.2.1", "is_manager": True, "ranges": RANGES, **options}
-    return checks.report(asyncio.run(checks.findings(Layout(root), **asked)))
+    return checks.report(asyncio.run(checks.run_preflight_checks(Layout(root), **asked)))
 
 
 def write(root: Path, files: dict[str, str]) -> None:
@@ -130,9 +130,9 @@ def test_engines(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, answer: Answer, text: str
 ) -> None:
     """However the engine behaves, there is a sentence."""
-    monkeypatch.setattr(checks, "ENGINE_ANSWERS_S", 0.01)
+    monkeypatch.setattr(checks, "ENGINE_TIMEOUT_S", 0.01)
     monkeypatch.setattr(checks, "engine_info", engine(answer))
-    monkeypatch.setattr(checks, "is_forwarding_kept", lambda: False)
+    monkeypatch.setattr(checks, "is_forwarding_persistent", lambda: False)
     found = said(tmp_path)
     assert text in found
     assert len(found.splitlines()) == 1

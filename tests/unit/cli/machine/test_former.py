@@ -10,17 +10,17 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.atomic_files import write_file
-from dray.cli.commands.join import prepared
+from dray.cli.commands.join import prepare_setup
 from dray.cli.context import Context
-from dray.cli.machine.former import Former, former_node
 from dray.cli.machine.layout import Layout
+from dray.cli.machine.legacy_membership import LegacyNode, read_legacy_node
 from dray.cli.settings import CliSettings
 from dray.model import ClusterRecord
 from dray.node.agent.core.identity import NodeConfig
-from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.data_directory import Disk
 from tests.builders import CLUSTER_ID, a_node
 
-FORMER = Former("n1", "192.0.2.1", "unix:///run/docker.sock", (), Path("/var/lib/dray/node"))
+FORMER = LegacyNode("n1", "192.0.2.1", "unix:///run/docker.sock", (), Path("/var/lib/dray/node"))
 
 
 @pytest.mark.parametrize(
@@ -44,7 +44,7 @@ def test_dray_secure_goes_on_after_its_last_step_has_failed(
     Disk(layout.node_data).write_config(NodeConfig(ClusterRecord(CLUSTER_ID), a_node(1)))
     if unfinished:
         write_file(layout.settings / "unfinished", unfinished.encode())
-    found = former_node(layout)
+    found = read_legacy_node(layout)
     assert (found is not None) is is_former
     if found is not None:
         assert (found.name, found.schedulers) == ("n1", (HostPort("192.0.2.1", 7400),))
@@ -66,6 +66,6 @@ def test_what_a_person_says_wins_over_former_settings(
     """But for the name: tasks and volumes are tied to the node that has it."""
     given = argparse.Namespace(**{"advertise": "", "name": "", "docker_host": "", **said})
     err = io.StringIO()
-    _, found = prepared(given, Context(CliSettings(), io.StringIO(), err), FORMER)
+    _, found = prepare_setup(given, Context(CliSettings(), io.StringIO(), err), FORMER)
     assert (found.name, found.address, found.docker_host) == place
     assert ("stays n1" in err.getvalue()) is ("name" in said)

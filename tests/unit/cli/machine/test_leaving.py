@@ -11,8 +11,14 @@ import pytest
 
 from dray.cli.machine import leaving
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.leaving import Parts, Registry, Store, Wishes, leave
-from dray.cli.machine.removal import kept_folder, own_files, remove_files
+from dray.cli.machine.leaving import (
+    LeaveActions,
+    LeaveOptions,
+    NodeRegistration,
+    StoreMembership,
+    leave,
+)
+from dray.cli.machine.removal import existing_dray_paths, remove_files, unused_keep_directory
 from dray.cli.machine.settings_files import unit_variables
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 
@@ -26,7 +32,7 @@ ALL = [
 @pytest.fixture(autouse=True)
 def _no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     """Look for tasks again at once."""
-    monkeypatch.setattr(leaving, "LOOK_AGAIN_S", 0.0)
+    monkeypatch.setattr(leaving, "POLL_INTERVAL_S", 0.0)
 
 
 @dataclass(frozen=True)
@@ -88,25 +94,31 @@ class Machine:
         self.do("clean up")
         return Done()
 
-    async def put_back(self) -> str:
+    async def restore_engine_settings(self) -> str:
         """Say that Docker's settings have changed since."""
         self.do("put back")
         return "daemon.json stays"
 
-    def parts(self, *, is_reached: bool = True) -> Parts:
+    def parts(self, *, is_reached: bool = True) -> LeaveActions:
         """Return it as `leave` takes it."""
-        registry: Registry | None = self if is_reached else None
-        store: Store = self
+        registry: NodeRegistration | None = self if is_reached else None
+        store: StoreMembership = self
         files = lambda: self.do("remove files")  # noqa: E731
-        return Parts(
-            registry, store, self.stop, self.clean_up, self.put_back, files, self.said.append
+        return LeaveActions(
+            registry,
+            store,
+            self.stop,
+            self.clean_up,
+            self.restore_engine_settings,
+            files,
+            self.said.append,
         )
 
 
 async def test_a_machine_leaves() -> None:
     """Tasks first, files last; the person hears what it waits for."""
     machine = Machine(moving=[["shop/web", "shop/db", "shop/web"]])
-    assert await leave(machine.parts(), Wishes()) == Done()
+    assert await leave(machine.parts(), LeaveOptions()) == Done()
     assert machine.did == ALL
     assert machine.said[0] == "waiting for 3 tasks (shop/db, shop/web) to move away"
     assert machine.said[-1] == "daemon.json stays"
@@ -117,11 +129,11 @@ async def test_a_failed_step_is_where_it_goes_on(step: str) -> None:
     """Nothing behind a failure is done; the same command then does all the rest."""
     machine = Machine(fails_at=step)
     with pytest.raises(Unavailable):
-        await leave(machine.parts(), Wishes())
+        await leave(machine.parts(), LeaveOptions())
     assert machine.did == ALL[: ALL.index(step)]
     machine.fails_at = ""
     machine.did.clear()
-    await leave(machine.parts(), Wishes())
+    await leave(machine.parts(), LeaveOptions())
     assert machine.did == ALL
 
 
@@ -133,10 +145,10 @@ async def test_a_failed_step_is_where_it_goes_on(step: str) -> None:
 async def test_who_is_needed_stays(machine: Machine) -> None:
     """Nothing has changed then; with --force it leaves, and waits for nothing."""
     with pytest.raises(FailedPrecondition, match="--force"):
-        await leave(machine.parts(), Wishes())
+        await leave(machine.parts(), LeaveOptions())
     assert machine.did == []
     machine.fails_at = "leave the store"
-    await leave(machine.parts(), Wishes(is_forced=True))
+    await leave(machine.parts(), LeaveOptions(is_forced=True))
     assert machine.did == [step for step in ALL if step not in ("drain", "leave the store")]
     assert "etcd still counts this machine as a member: leave the store fails" in machine.said
 
@@ -145,14 +157,14 @@ async def test_tasks_that_do_not_move() -> None:
     """After the time limit the node stays drained, and whoever waited knows for what."""
     machine = Machine(moving=[["shop/db"]] * 100)
     with pytest.raises(DeadlineExceeded, match="still has 1 task \\(shop/db\\); it stays drained"):
-        await leave(machine.parts(), Wishes(timeout_s=0.0))
+        await leave(machine.parts(), LeaveOptions(timeout_s=0.0))
     assert machine.did == ["drain"]
 
 
 async def test_ctrl_c_leaves_the_node_drained() -> None:
     """It says how to go on, and how to take that back."""
     machine = Machine(moving=[["shop/db"]] * 100)
-    task = asyncio.create_task(leave(machine.parts(), Wishes()))
+    task = asyncio.create_task(leave(machine.parts(), LeaveOptions()))
     while not machine.said:
         await asyncio.sleep(0)
     task.cancel()
@@ -165,7 +177,7 @@ async def test_ctrl_c_leaves_the_node_drained() -> None:
 async def test_nobody_answers() -> None:
     """The rest is done all the same."""
     machine = Machine()
-    await leave(machine.parts(is_reached=False), Wishes())
+    await leave(machine.parts(is_reached=False), LeaveOptions())
     assert machine.did == ALL[2:]
 
 
@@ -188,10 +200,10 @@ def test_files_go(tmp_path: Path, keeps: bool) -> None:
     """Those of dray, and no others; data that are kept are where no later cluster finds them."""
     layout = a_member(tmp_path)
     (layout.data.parent / "dray.kept").mkdir()
-    kept = kept_folder(layout) if keeps else None
+    kept = unused_keep_directory(layout) if keeps else None
     remove_files(layout, layout.node_data, kept)
     remove_files(layout, layout.node_data, kept)
-    assert own_files(layout) == []
+    assert existing_dray_paths(layout) == []
     left = {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()}
     assert left == {"etc/hosts", *(["var/lib/dray.kept-2/node/identity.json"] if keeps else [])}
 

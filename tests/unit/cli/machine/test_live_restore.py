@@ -12,7 +12,7 @@ import pytest
 
 from dray.cli.machine import live_restore as module
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.live_restore import live_restore, undo_live_restore
+from dray.cli.machine.live_restore import enable_live_restore, undo_live_restore
 
 
 class Engine:
@@ -25,7 +25,7 @@ class Engine:
         self.takes_over = True
         monkeypatch.setattr(module, "engine_info", self.info)
         monkeypatch.setattr(module, "_reload", self.reload)
-        monkeypatch.setattr(module, "LOOK_AGAIN_S", 0.0)
+        monkeypatch.setattr(module, "POLL_INTERVAL_S", 0.0)
 
     async def info(self, _docker_host: str) -> Mapping[str, Any]:
         """Say how the engine is."""
@@ -61,7 +61,7 @@ async def test_it_is_switched_on_and_back(
 ) -> None:
     """Afterwards nothing shows that it ever was: neither the file nor the engine."""
     await asyncio.to_thread(write, engine, before)
-    assert await live_restore(Layout(tmp_path)) == ""
+    assert await enable_live_restore(Layout(tmp_path)) == ""
     states = [engine.is_on]
     assert await undo_live_restore(Layout(tmp_path)) == ""
     assert [*states, engine.is_on] == [True, False]
@@ -73,20 +73,20 @@ async def test_an_engine_that_does_not_take_it_over_keeps_its_settings(
 ) -> None:
     """It may have been started with a flag that contradicts them, and would not start again."""
     engine.takes_over = False
-    assert "has not applied live-restore" in await live_restore(Layout(tmp_path))
+    assert "has not applied live-restore" in await enable_live_restore(Layout(tmp_path))
     assert await asyncio.to_thread(engine.text) is None
 
 
 async def test_a_swarm_excludes_it(engine: Engine, tmp_path: Path) -> None:
     """Such an engine would not start with it."""
     engine.swarm = "active"
-    assert "docker swarm leave" in await live_restore(Layout(tmp_path))
+    assert "docker swarm leave" in await enable_live_restore(Layout(tmp_path))
     assert await asyncio.to_thread(engine.text) is None
 
 
 async def test_what_somebody_has_changed_since_stays(engine: Engine, tmp_path: Path) -> None:
     """Their change is worth more than the old state; a second try has nothing to do."""
-    assert await live_restore(Layout(tmp_path)) == ""
+    assert await enable_live_restore(Layout(tmp_path)) == ""
     changed = '{"live-restore": true, "debug": true}'
     await asyncio.to_thread(write, engine, changed)
     assert "has changed since" in await undo_live_restore(Layout(tmp_path))

@@ -7,44 +7,44 @@ from dataclasses import replace
 import pytest
 
 from dray.cli.machine.core.findings import report
-from dray.cli.machine.core.needs import needs
-from dray.cli.machine.core.observed import (
-    Engine,
+from dray.cli.machine.core.host_facts import (
+    EngineFacts,
     EngineState,
-    Kernel,
-    Machine,
-    Plan,
-    Services,
+    HostFacts,
+    InitSystem,
+    KernelFacts,
+    SetupPlan,
 )
+from dray.cli.machine.core.requirements import check_requirements
 from dray.machine.core.packages import PACKAGES
-from dray.machine.core.ranges import MachineRoute
+from dray.machine.core.ranges import HostRoute
 
 PROGRAMS = (*PACKAGES, "etcd")
-PLAN = Plan(
+PLAN = SetupPlan(
     "192.0.2.1",
     programs=PROGRAMS,
     ports=("7400/tcp", "7401/udp"),
     ranges=("10.192.0.0/11", "10.224.0.0/16"),
     own_interfaces=frozenset({"dray0"}),
 )
-MACHINE = Machine(
+MACHINE = HostFacts(
     os_ids=("debian",),
-    services=Services.SYSTEMD,
+    services=InitSystem.SYSTEMD,
     programs=frozenset({*PROGRAMS, "dockerd"}),
     etcd_version="3.4.23",
-    engine=Engine(EngineState.ANSWERS),
+    engine=EngineFacts(EngineState.ANSWERS),
     addresses=("127.0.0.1", "192.0.2.1"),
-    routes=(MachineRoute("default", "eth0", False), MachineRoute("192.0.2.0/24", "eth0")),
+    routes=(HostRoute("default", "eth0", False), HostRoute("192.0.2.0/24", "eth0")),
     free_bytes=10**11,
-    is_clock_right=True,
+    is_clock_synchronized=True,
     closed={"ufw": ()},
 )
-BARE = replace(MACHINE, programs=frozenset(), engine=Engine(EngineState.AWAY, "no answer"))
+BARE = replace(MACHINE, programs=frozenset(), engine=EngineFacts(EngineState.AWAY, "no answer"))
 
 
-def said(machine: Machine, plan: Plan = PLAN) -> str:
+def said(machine: HostFacts, plan: SetupPlan = PLAN) -> str:
     """Return the report."""
-    return report(needs(machine, plan))
+    return report(check_requirements(machine, plan))
 
 
 def test_a_machine_in_order() -> None:
@@ -92,7 +92,7 @@ def test_one_command_installs_everything(ids: tuple[str, ...], command: str) -> 
 
 def test_a_machine_without_systemd() -> None:
     """Alpine starts services with OpenRC."""
-    alpine = replace(BARE, os_ids=("alpine",), services=Services.OPENRC)
+    alpine = replace(BARE, os_ids=("alpine",), services=InitSystem.OPENRC)
     assert said(alpine).endswith("etcd docker && rc-update add docker && rc-service docker start")
 
 
@@ -114,61 +114,67 @@ def test_an_unknown_distribution() -> None:
         ),
         (replace(MACHINE, etcd_version="3.3.25"), "problem  etcd 3.3.25 is too old"),
         (
-            replace(MACHINE, lacking_modules=("psutil>=7.0",), python="/opt/dray/bin/python"),
+            replace(MACHINE, missing_requirements=("psutil>=7.0",), python="/opt/dray/bin/python"),
             "problem  this installation of dray lacks Python packages that its daemons need: "
             "/opt/dray/bin/python -m pip install 'psutil>=7.0'",
         ),
         (
-            replace(MACHINE, engine=Engine(EngineState.AWAY, "no Docker Engine answers")),
+            replace(MACHINE, engine=EngineFacts(EngineState.AWAY, "no Docker Engine answers")),
             "problem  no Docker Engine answers: systemctl enable --now docker",
         ),
         (
-            replace(MACHINE, engine=Engine(EngineState.SILENT, "it does not answer within 5 s")),
+            replace(
+                MACHINE, engine=EngineFacts(EngineState.SILENT, "it does not answer within 5 s")
+            ),
             "problem  it does not answer within 5 s: systemctl restart docker",
         ),
         (
-            replace(MACHINE, engine=Engine(EngineState.UNFIT, "it is too old")),
+            replace(MACHINE, engine=EngineFacts(EngineState.UNFIT, "it is too old")),
             "problem  it is too old",
         ),
         (
-            replace(MACHINE, engine=Engine(EngineState.ANSWERS, info={"BuildahVersion": "1"})),
+            replace(MACHINE, engine=EngineFacts(EngineState.ANSWERS, info={"BuildahVersion": "1"})),
             "problem  Podman answers instead of the Docker Engine",
         ),
         (
             replace(
                 MACHINE,
-                engine=Engine(EngineState.ANSWERS, info={"SecurityOptions": ["name=rootless"]}),
+                engine=EngineFacts(
+                    EngineState.ANSWERS, info={"SecurityOptions": ["name=rootless"]}
+                ),
             ),
             "problem  the Docker Engine runs rootless",
         ),
         (
-            replace(MACHINE, engine=Engine(EngineState.ANSWERS, later=(("it ends", "keep it"),))),
+            replace(
+                MACHINE, engine=EngineFacts(EngineState.ANSWERS, later=(("it ends", "keep it"),))
+            ),
             "warning  it ends: keep it",
         ),
         (
-            replace(MACHINE, kernel=Kernel("6.1", refusal="Operation not permitted")),
+            replace(MACHINE, kernel=KernelFacts("6.1", refusal="Operation not permitted")),
             "problem  root cannot set up networks on this machine, as in an unprivileged "
             "container: Operation",
         ),
         (
-            replace(MACHINE, kernel=Kernel("6.1", ("VXLAN (Unknown device type)", "bridges"))),
+            replace(MACHINE, kernel=KernelFacts("6.1", ("VXLAN (Unknown device type)", "bridges"))),
             "problem  the kernel 6.1 lacks VXLAN (Unknown device type), bridges",
         ),
         (
-            replace(MACHINE, kernel=Kernel("6.1", ("VXLAN",), is_replaced=True)),
+            replace(MACHINE, kernel=KernelFacts("6.1", ("VXLAN",), is_replaced=True)),
             "problem  the kernel 6.1 lacks VXLAN: its modules are no longer on the disk, as "
             "after an upgrade of the kernel: reboot",
         ),
         (replace(MACHINE, free_bytes=10**8), "problem  /var/lib/dray has 0.1 GB of free disk"),
         (replace(MACHINE, free_bytes=2 * 10**9), "warning  /var/lib/dray has 2.0 GB of free disk"),
         (
-            replace(MACHINE, is_clock_right=False, has_time_service=True),
+            replace(MACHINE, is_clock_synchronized=False, has_time_service=True),
             "warning  the clock is not synchronised; certificates fail when the clocks of "
             "machines disagree: timedatectl set-ntp true",
         ),
     ],
 )
-def test_one_thing_is_wrong(machine: Machine, line: str) -> None:
+def test_one_thing_is_wrong(machine: HostFacts, line: str) -> None:
     """It is said in one line, with the command that mends it if there is one."""
     (found,) = said(machine).splitlines()
     assert found.startswith(line)
@@ -179,8 +185,8 @@ def test_packages_beside_programs() -> None:
     machine = replace(
         MACHINE,
         os_ids=("ubuntu", "debian"),
-        kernel=Kernel("6.8.0-9-raspi", ("VXLAN",)),
-        is_clock_right=False,
+        kernel=KernelFacts("6.8.0-9-raspi", ("VXLAN",)),
+        is_clock_synchronized=False,
     )
     command = "apt update && apt install linux-modules-extra-6.8.0-9-raspi chrony"
     assert said(machine).endswith(f"\n  {command}")

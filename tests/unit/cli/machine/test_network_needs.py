@@ -7,19 +7,19 @@ from dataclasses import replace
 import pytest
 
 from dray.cli.machine.core.findings import Finding
-from dray.cli.machine.core.network_needs import free_range, network_needs
-from dray.cli.machine.core.observed import Machine, Plan
-from dray.machine.core.ranges import MachineRoute
+from dray.cli.machine.core.host_facts import HostFacts, SetupPlan
+from dray.cli.machine.core.network_requirements import check_network, free_range
+from dray.machine.core.ranges import HostRoute
 
 USES = "this machine uses a part of the cluster's range"
 RANGES = ("10.192.0.0/11", "10.224.0.0/16")
-PLAN = Plan("192.0.2.1", ranges=RANGES, own_interfaces=frozenset({"dray0"}))
-MACHINE = Machine(addresses=("10.0.0.5", "127.0.0.1", "192.0.2.1"))
+PLAN = SetupPlan("192.0.2.1", ranges=RANGES, own_interfaces=frozenset({"dray0"}))
+MACHINE = HostFacts(addresses=("10.0.0.5", "127.0.0.1", "192.0.2.1"))
 
 
-def only(machine: Machine, plan: Plan) -> Finding:
+def only(machine: HostFacts, plan: SetupPlan) -> Finding:
     """Return the one thing that is found."""
-    (found,) = network_needs(machine, plan)
+    (found,) = check_network(machine, plan)
     return found
 
 
@@ -48,31 +48,31 @@ def test_a_loopback_address_cannot_join() -> None:
 
 def test_unknown_addresses() -> None:
     """Where the kernel's file cannot be read, nothing is said against an address."""
-    assert not list(network_needs(replace(MACHINE, addresses=()), PLAN))
+    assert not list(check_network(replace(MACHINE, addresses=()), PLAN))
 
 
 @pytest.mark.parametrize(
     ("routes", "text", "remedy"),
     [
         (
-            [MachineRoute("10.200.0.0/16", "eth1")],
+            [HostRoute("10.200.0.0/16", "eth1")],
             f"{USES} 10.192.0.0/11 for 10.200.0.0/16 (eth1)",
             "dray init --range 10.160.0.0/11",
         ),
         (
-            [MachineRoute("10.224.7.0/24", "br-5")],
+            [HostRoute("10.224.7.0/24", "br-5")],
             f"{USES} 10.224.0.0/16 for 10.224.7.0/24 (br-5)",
             "dray init --vip-range 10.255.0.0/16",
         ),
         (
-            [MachineRoute("10.0.0.0/8", "tun0")],
+            [HostRoute("10.0.0.0/8", "tun0")],
             f"{USES} 10.192.0.0/11 for 10.0.0.0/8 (tun0); "
             f"{USES} 10.224.0.0/16 for 10.0.0.0/8 (tun0), "
             "and no range of private addresses is free",
             "",
         ),
         (
-            [MachineRoute(f"10.19{n}.0.0/16", f"eth{n}") for n in range(2, 7)],
+            [HostRoute(f"10.19{n}.0.0/16", f"eth{n}") for n in range(2, 7)],
             f"{USES} 10.192.0.0/11 for "
             "10.192.0.0/16 (eth2), 10.193.0.0/16 (eth3), 10.194.0.0/16 (eth4) and 2 more",
             "dray init --range 10.160.0.0/11",
@@ -80,7 +80,7 @@ def test_unknown_addresses() -> None:
     ],
     ids=["containers", "services", "everything", "many"],
 )
-def test_ranges(routes: list[MachineRoute], text: str, remedy: str) -> None:
+def test_ranges(routes: list[HostRoute], text: str, remedy: str) -> None:
     """A network that is in the way is named, and ranges that are free."""
     machine = replace(MACHINE, routes=tuple(routes))
     assert only(machine, PLAN) == Finding(text, remedy)
@@ -91,7 +91,7 @@ def test_ranges(routes: list[MachineRoute], text: str, remedy: str) -> None:
 
 def test_both_ranges_are_taken() -> None:
     """The new ones are apart from each other."""
-    taken = (MachineRoute("10.200.0.0/16", "eth1"), MachineRoute("10.224.0.0/24", "eth2"))
+    taken = (HostRoute("10.200.0.0/16", "eth1"), HostRoute("10.224.0.0/24", "eth2"))
     found = only(replace(MACHINE, routes=taken), PLAN)
     assert found.remedy == "dray init --range 10.160.0.0/11 --vip-range 10.255.0.0/16"
 
@@ -111,7 +111,7 @@ def test_ranges_that_are_none() -> None:
 
 def test_small_ranges_elsewhere() -> None:
     """Where all of 10.0.0.0/8 is taken, the other private networks are looked at."""
-    machine = replace(MACHINE, routes=(MachineRoute("10.0.0.0/8", "tun0"),))
+    machine = replace(MACHINE, routes=(HostRoute("10.0.0.0/8", "tun0"),))
     assert free_range("10.224.0.0/16", ["172.31.0.0/16"], machine, PLAN) == "172.30.0.0/16"
 
 

@@ -10,7 +10,7 @@ from dray.cli.machine.core.proc import (
     program_name,
     routes,
 )
-from dray.machine.core.ranges import MachineRoute
+from dray.machine.core.ranges import HostRoute
 
 TCP = """\
   sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
@@ -55,10 +55,10 @@ def test_ports() -> None:
 def test_routes() -> None:
     """The default route that is used comes before the others."""
     assert routes(ROUTES) == (
-        MachineRoute("10.192.0.0/11"),
-        MachineRoute("default", "eth0", False),
-        MachineRoute("192.0.2.0/24", "eth0"),
-        MachineRoute("default", "wlan0", False),
+        HostRoute("10.192.0.0/11"),
+        HostRoute("default", "eth0", False),
+        HostRoute("192.0.2.0/24", "eth0"),
+        HostRoute("default", "wlan0", False),
     )
 
 
@@ -87,10 +87,10 @@ def test_names_of_processes() -> None:
 
 def test_the_way_to_other_machines() -> None:
     """It is the default route's, or the only interface that is not for containers."""
-    own = MachineRoute("192.0.2.0/24", "eth0", is_on_link=True)
-    bridge = MachineRoute("172.17.0.0/16", "docker0", is_on_link=True)
-    second = MachineRoute("198.51.100.0/24", "eth1", is_on_link=True)
-    default = MachineRoute("default", "eth1", is_on_link=False)
+    own = HostRoute("192.0.2.0/24", "eth0", is_on_link=True)
+    bridge = HostRoute("172.17.0.0/16", "docker0", is_on_link=True)
+    second = HostRoute("198.51.100.0/24", "eth1", is_on_link=True)
+    default = HostRoute("default", "eth1", is_on_link=False)
     assert outward_device([bridge, own]) == "eth0"
     assert outward_device([own, bridge, second]) == ""
     assert outward_device([own, second, default]) == "eth1"

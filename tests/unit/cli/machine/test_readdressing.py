@@ -12,7 +12,7 @@ from dray.cli.exit_status import ExitCode
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.readdressing import Readdressing
 from dray.cli.machine.store.address import _check_alone
-from dray.cli.machine.supervision.services import Unattended
+from dray.cli.machine.supervision.services import ForegroundServices
 from dray.errors import FailedPrecondition
 
 OWN_ETCD = 'scheduler = ["192.0.2.1:7400"]\nname = "n1"\nadvertise = "192.0.2.1"\ninsecure = true\n'
@@ -29,7 +29,7 @@ def test_only_a_machine_of_dray_init_is_moved(tmp_path: Path, settings: str, sai
     if settings:
         layout.settings.mkdir(parents=True)
         layout.node_settings.write_text(settings)
-    moving = Readdressing(layout, Unattended(layout), pytest.fail, pytest.fail)
+    moving = Readdressing(layout, ForegroundServices(layout), pytest.fail, pytest.fail)
     with pytest.raises(FailedPrecondition, match=said):
         asyncio.run(moving.run(None, "192.0.2.7", is_alone=False))
     assert [path.name for path in tmp_path.rglob("*.toml")] == ["node.toml"] * bool(settings)

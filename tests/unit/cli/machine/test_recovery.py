@@ -11,14 +11,14 @@ from dray.addresses import HostPort
 from dray.cli import connection
 from dray.cli.app import main
 from dray.cli.exit_status import ExitCode
-from dray.cli.machine import copies
+from dray.cli.machine import clone_guard
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.readdressing import Readdressing
-from dray.cli.machine.store.departure import own_server
-from dray.cli.machine.supervision.services import Unattended
+from dray.cli.machine.store.departure import local_etcd_member
+from dray.cli.machine.supervision.services import ForegroundServices
 from dray.errors import FailedPrecondition
 from dray.model import ClusterRecord, Epoch, NodeRecord
-from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.data_directory import Disk
 from dray.node.agent.disk.disk_format import NodeConfig
 from dray.node.agent.session import identity_check
 from dray.node.clones import Host, read_host, write_host
@@ -54,7 +54,7 @@ def test_recovery_needs_confirmation_and_a_manager(monkeypatch, capsys, tmp_path
     assert main(["recover-quorum"], {}) == ExitCode.USAGE
     assert "--yes" in capsys.readouterr().err
     layout = Layout(tmp_path)
-    steps = Readdressing(layout, Unattended(layout), pytest.fail, pytest.fail)
+    steps = Readdressing(layout, ForegroundServices(layout), pytest.fail, pytest.fail)
     with pytest.raises(FailedPrecondition, match="not a manager"):
         asyncio.run(steps.recover_quorum())
 
@@ -77,10 +77,10 @@ def test_a_copy_takes_over_only_when_the_original_is_gone(monkeypatch, tmp_path)
 
     monkeypatch.setattr(identity_check, "ask_for_original", ask)
     with pytest.raises(FailedPrecondition, match="copy of node n1"):
-        asyncio.run(copies.refuse_copy(layout))
+        asyncio.run(clone_guard.refuse_if_clone(layout))
     with pytest.raises(FailedPrecondition, match=f"still runs at {ORIGINAL}"):
-        asyncio.run(copies.take_over(layout, ()))
-    asyncio.run(copies.take_over(layout, ()))
+        asyncio.run(clone_guard.take_over(layout, ()))
+    asyncio.run(clone_guard.take_over(layout, ()))
     assert not read_host(layout.node_data).original
 
 
@@ -91,4 +91,4 @@ def test_a_superseded_manager_removes_no_member_when_it_leaves(tmp_path):
         path.parent.mkdir(parents=True, exist_ok=True)
         path.touch()
     mark_superseded(layout.store_data, HostPort(ORIGINAL, 7400))
-    assert own_server(layout, [ORIGINAL]) is None
+    assert local_etcd_member(layout, [ORIGINAL]) is None

@@ -11,38 +11,38 @@ from pathlib import Path
 import pytest
 
 from dray.access.authority import Authority, key_pem, new_key
-from dray.access.lineage import Lineage
+from dray.access.ca_rotation import CaBundle
 from dray.access.token import Token
 from dray.addresses import HostPort
-from dray.cli.access.joining import Admitted
-from dray.cli.commands.join import prepared
+from dray.cli.access.joining import JoinResult
+from dray.cli.commands.join import prepare_setup
 from dray.cli.context import Context
 from dray.cli.machine import setup
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.setup import Place, Setup
+from dray.cli.machine.setup import HostOptions, Setup
 from dray.cli.machine.store import certificate
-from dray.cli.machine.store.members import holds_data
+from dray.cli.machine.store.members import has_etcd_data
 from dray.cli.settings import CliSettings
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
 from dray.model import ClusterRecord
 from dray.node.agent.core.identity import NodeConfig
-from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.data_directory import Disk
 from dray.tls import Tls
 from dray.views import JoinResponse, ManagerKeys
 from tests.builders import CLUSTER_ID, a_node
 from tests.unit.cli.machine.test_steps import Daemons
 
-PLACE = Place("n2", "192.0.2.2")
+PLACE = HostOptions("n2", "192.0.2.2")
 
 
-def admitted(*, is_manager: bool) -> Admitted:
+def admitted(*, is_manager: bool) -> JoinResult:
     """Return what a token lets a machine have."""
     authority = Authority.new(SystemClock().unix_s())
     urls = ("https://192.0.2.1:7404",)
-    keys = ManagerKeys(b"s" * 32, Lineage(authority).pem, key_pem(authority.key), urls)
+    keys = ManagerKeys(b"s" * 32, CaBundle(authority).pem, key_pem(authority.key), urls)
     reply = JoinResponse(name="n2", manager_keys=keys if is_manager else None)
-    return Admitted(reply, b"")
+    return JoinResult(reply, b"")
 
 
 @pytest.mark.parametrize("is_known", [True, False], ids=["known", "forgotten"])
@@ -66,7 +66,7 @@ def test_only_a_forgotten_server_comes_anew(
     is_forgotten = asyncio.run(made._is_forgotten(PLACE, admitted(is_manager=True)))
     assert is_forgotten is not is_known
     assert asked == [("https://192.0.2.1:7404", "n2")]
-    assert holds_data(layout) is is_known
+    assert has_etcd_data(layout) is is_known
     assert daemons.calls == ([] if is_known else ["stop scheduler", "stop etcd"])
     assert (layout.manager / "etcd.before-join/member/wal/0.wal").exists() is not is_known
 
@@ -106,10 +106,10 @@ def test_what_nobody_types_stays_as_it_is(member: Layout, monkeypatch: pytest.Mo
     monkeypatch.setattr(Layout.__init__, "__defaults__", (member.root,))  # `Layout()` is this one
     context = Context(CliSettings(), io.StringIO(), io.StringIO())
     given = argparse.Namespace(advertise="", name="", docker_host="")
-    _, place = prepared(given, context)
+    _, place = prepare_setup(given, context)
     assert (place.address, place.name, place.docker_host) == OTHERS
     given.advertise = "10.0.0.3"
-    assert prepared(given, context)[1].address == "10.0.0.3"
+    assert prepare_setup(given, context)[1].address == "10.0.0.3"
 
 
 class Entered:
@@ -119,7 +119,7 @@ class Entered:
         self.reply = admitted(is_manager=True)
         self.meant: list[str] = []
 
-    async def enter(self, *_: object, cluster_id: str, **__: object) -> Admitted:
+    async def enter(self, *_: object, cluster_id: str, **__: object) -> JoinResult:
         """Let it in, or refuse it as a scheduler of another cluster does."""
         self.meant.append(cluster_id)
         if len(self.meant) > 1:
@@ -134,9 +134,9 @@ def test_a_manager_with_old_authorities_comes_back_with_one_use_of_a_token(
     """The cluster's id tells that it is the machine's own, not an authority that has ended."""
     entered, daemons = Entered(), Daemons()
     monkeypatch.setattr(certificate, "_own_addresses", list)
-    monkeypatch.setattr(setup, "enter", entered.enter)
+    monkeypatch.setattr(setup, "join_with_token", entered.enter)
     monkeypatch.setattr(setup, "is_member", lambda *_: is_known)
-    lineage = Lineage(Authority.new(0.0))
+    lineage = CaBundle(Authority.new(0.0))
     certificate.issue_store_certificate(member, lineage, "10.0.0.2", 0.0)
     made = Setup(member, daemons, lambda _: None)
 
@@ -168,7 +168,7 @@ def test_a_machine_of_another_cluster_keeps_its_containers(
     """The message does not send whoever has an old token to `dray leave`."""
     entered = Entered()
     entered.meant.append("")
-    monkeypatch.setattr(setup, "enter", entered.enter)
+    monkeypatch.setattr(setup, "join_with_token", entered.enter)
     token = Token.new(new_key().public_key()).text
     made = Setup(member, Daemons(), pytest.fail)
     with pytest.raises(FailedPrecondition, match=r"belongs to a cluster already.*used up") as told:

@@ -10,12 +10,12 @@ import pytest
 
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.packaged import complete
-from dray.cli.machine.removal import own_files
+from dray.cli.machine.removal import existing_dray_paths
 from dray.cli.machine.supervision.services import (
-    AT_ONCE,
+    IGNORE_DEPENDENCIES,
+    ForegroundServices,
     Systemd,
-    Unattended,
-    services_of_this_machine,
+    detect_services,
 )
 from dray.errors import FailedPrecondition
 
@@ -37,9 +37,9 @@ class Calls:
 
 def test_systemd_is_used_where_it_is_the_init_system(tmp_path: Path) -> None:
     """Its folder in /run says so, as for `sd_booted`."""
-    assert isinstance(services_of_this_machine(Layout(tmp_path)), Unattended)
+    assert isinstance(detect_services(Layout(tmp_path)), ForegroundServices)
     (tmp_path / "run/systemd/system").mkdir(parents=True)
-    assert isinstance(services_of_this_machine(Layout(tmp_path)), Systemd)
+    assert isinstance(detect_services(Layout(tmp_path)), Systemd)
 
 
 async def test_a_unit_comes_and_goes(tmp_path: Path) -> None:
@@ -48,7 +48,7 @@ async def test_a_unit_comes_and_goes(tmp_path: Path) -> None:
     services = Systemd(Layout(tmp_path), calls.call)
     await services.start("scheduler")
     unit = "dray-scheduler.service"
-    assert calls.made == ["daemon-reload", f"enable {unit}", f"start {AT_ONCE} {unit}"]
+    assert calls.made == ["daemon-reload", f"enable {unit}", f"start {IGNORE_DEPENDENCIES} {unit}"]
     file = tmp_path / "etc/systemd/system" / unit
     text = await asyncio.to_thread(file.read_text)
     settings = tmp_path / "etc/dray/scheduler.toml"
@@ -66,14 +66,18 @@ async def test_a_daemon_that_starts_when_asked_has_a_socket(tmp_path: Path) -> N
     services = Systemd(Layout(tmp_path), calls.call)
     await services.start("docker-api")
     units = ["dray-docker-api.socket", "dray-docker-api.service"]
-    assert calls.made == ["daemon-reload", f"enable {units[0]}", f"start {AT_ONCE} {units[0]}"]
+    assert calls.made == [
+        "daemon-reload",
+        f"enable {units[0]}",
+        f"start {IGNORE_DEPENDENCIES} {units[0]}",
+    ]
     files = [tmp_path / "etc/systemd/system" / unit for unit in units]
     text = await asyncio.to_thread(files[1].read_text)
     assert "docker-api --config" in text
     assert "--listeners 3,4\n" in text
     calls.made.clear()
     await services.restart("docker-api")
-    assert calls.made == [f"restart {AT_ONCE} {units[1]}"]
+    assert calls.made == [f"restart {IGNORE_DEPENDENCIES} {units[1]}"]
     calls.made.clear()
     await services.stop("docker-api")
     assert calls.made == [f"stop {' '.join(units)}", f"disable {units[0]}", "daemon-reload"]
@@ -96,7 +100,7 @@ async def test_a_unit_that_somebody_has_written_stays(
         await services.start("docker-api")
     await services.stop("docker-api")
     assert calls.made == []
-    assert await asyncio.to_thread(own_files, layout) == []
+    assert await asyncio.to_thread(existing_dray_paths, layout) == []
     for path in (layout.node_settings, tmp_path / "run/systemd/system/x"):
         await asyncio.to_thread(path.parent.mkdir, parents=True)
         await asyncio.to_thread(path.touch)

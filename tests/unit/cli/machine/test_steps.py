@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.steps import Place, Steps
+from dray.cli.machine.steps import HostOptions, SetupSteps
 from dray.errors import FailedPrecondition
 
 
@@ -51,12 +51,12 @@ async def test_a_command_that_was_broken_off_restarts_the_daemon(
 ) -> None:
     """The second try finds its settings written, and a daemon that has not read them."""
     daemons = Daemons()
-    steps = Steps(Layout(tmp_path), daemons, pytest.fail)
+    steps = SetupSteps(Layout(tmp_path), daemons, pytest.fail)
 
     async def run(address: str) -> list[str]:
         daemons.calls.clear()
         if name == "node":
-            await steps.start_node("join", Place("n1"), address, ["192.0.2.9:7400"])
+            await steps.start_node("join", HostOptions("n1"), address, ["192.0.2.9:7400"])
         else:
             await steps.start_store(f"address: {address}\n")
         return [each for each in daemons.calls if each.endswith(f" {name}")]
@@ -74,11 +74,11 @@ async def test_a_command_that_was_broken_off_restarts_the_daemon(
 async def test_dockers_api_follows_the_nodes_settings(tmp_path: Path) -> None:
     """It has read them, and a machine that does not serve it is a node all the same."""
     daemons, said = Daemons(), list[str]()
-    steps = Steps(Layout(tmp_path), daemons, said.append)
+    steps = SetupSteps(Layout(tmp_path), daemons, said.append)
 
     async def restarted(address: str) -> bool:
         daemons.calls.clear()
-        await steps.start_node("join", Place("n1"), address, [f"{address}:7400"])
+        await steps.start_node("join", HostOptions("n1"), address, [f"{address}:7400"])
         assert "start node" in daemons.calls
         return "restart docker-api" in daemons.calls
 

@@ -14,34 +14,34 @@ import pytest
 import yaml
 from cryptography import x509
 
-from dray.access.authority import Authority, life_of
-from dray.access.lineage import Lineage
+from dray.access.authority import Authority, validity_of
+from dray.access.ca_rotation import CaBundle
 from dray.atomic_files import write_file
 from dray.cli.access.passphrase import passphrase
 from dray.cli.app import main
 from dray.cli.exit_status import UsageError
 from dray.cli.machine.layout import Layout
-from dray.cli.machine.steps import Steps
-from dray.cli.machine.store import alone, certificate, sealed
-from dray.cli.machine.store.backup import backup, backup_name, keep_backups, remove_broken
+from dray.cli.machine.steps import SetupSteps
+from dray.cli.machine.store import certificate, encryption, single_member
+from dray.cli.machine.store.backup import backup, backup_name, prune_backups, remove_partial_backups
 from dray.cli.machine.store.certificate import (
     issue_store_certificate,
     read_store_authority,
     renew_store_certificate,
     write_store_authority,
 )
+from dray.cli.machine.store.encryption import (
+    CHUNK_BYTES,
+    HEADER_BYTES,
+    TAG_BYTES,
+    EncryptingWriter,
+    decrypt_chunks,
+    is_encrypted_with_key,
+)
 from dray.cli.machine.store.generation import seen_generation
 from dray.cli.machine.store.key_file import read_key_file
-from dray.cli.machine.store.members import set_aside, take_back
-from dray.cli.machine.store.sealed import (
-    CHUNK_BYTES,
-    HEAD_BYTES,
-    TAG_BYTES,
-    Sealed,
-    is_sealed_with_key,
-    unsealed,
-)
-from dray.cli.machine.store.settings import known_as, store_settings
+from dray.cli.machine.store.members import restore_set_aside_data, set_etcd_data_aside
+from dray.cli.machine.store.settings import read_member_identity, store_settings
 from dray.errors import FailedPrecondition, InvalidRequest
 from tests.unit.cli.machine.test_steps import Daemons
 
@@ -75,10 +75,10 @@ def test_the_first_server_makes_a_cluster_and_others_join_it(tmp_path):
     second = yaml.safe_load(text)
     assert (second["initial-cluster"], second["initial-cluster-state"]) == (cluster, "existing")
 
-    assert known_as(layout) == ("", "")
+    assert read_member_identity(layout) == ("", "")
     layout.settings.mkdir(parents=True)
     layout.store_settings.write_text(text)
-    assert known_as(layout) == ("n2", "2001:db8::2")
+    assert read_member_identity(layout) == ("n2", "2001:db8::2")
 
 
 # --- certificate ---
@@ -89,7 +89,7 @@ def layout(tmp_path, monkeypatch):
     """Return the paths of a manager that has the store's authority."""
     monkeypatch.setattr(certificate, "_own_addresses", lambda: ["10.0.0.7", ADDRESS])
     made = Layout(tmp_path)
-    write_store_authority(made, Lineage(Authority.new(NOW_S)))
+    write_store_authority(made, CaBundle(Authority.new(NOW_S)))
     return made
 
 
@@ -133,14 +133,14 @@ def test_a_certificate_is_renewed_when_a_third_is_left(layout):
 def test_a_certificate_keeps_what_forgotten_authorities_have_said(layout):
     """Other servers may trust those alone until they start again; `dray readdress` comes then."""
     old, new = read_store_authority(layout).authority, Authority.new(NOW_S)
-    issue_store_certificate(layout, Lineage.of([new, old], NOW_S), ADDRESS, NOW_S)
-    write_store_authority(layout, Lineage(new))
+    issue_store_certificate(layout, CaBundle.of([new, old], NOW_S), ADDRESS, NOW_S)
+    write_store_authority(layout, CaBundle(new))
     issue_store_certificate(layout, read_store_authority(layout), "192.0.2.7", NOW_S)
     shown = x509.load_pem_x509_certificates(layout.store_identity.cert.read_bytes())
     assert [each.issuer for each in shown] == [new.certificate.subject, old.certificate.subject]
     assert layout.store_identity.ca.read_bytes() == new.pem
 
-    issue_store_certificate(layout, Lineage(Authority.new(NOW_S)), ADDRESS, NOW_S)
+    issue_store_certificate(layout, CaBundle(Authority.new(NOW_S)), ADDRESS, NOW_S)
     shown = x509.load_pem_x509_certificates(layout.store_identity.cert.read_bytes())
     assert len(shown) == 1, "what leads to another authority is of no use"
 
@@ -148,7 +148,7 @@ def test_a_certificate_keeps_what_forgotten_authorities_have_said(layout):
 def test_an_authority_that_is_half_written_is_made_anew(tmp_path, monkeypatch):
     """`dray init` may be repeated after a power cut between its two files."""
     monkeypatch.setattr(certificate, "_own_addresses", list)
-    steps, written = Steps(Layout(tmp_path), Daemons(), pytest.fail), []
+    steps, written = SetupSteps(Layout(tmp_path), Daemons(), pytest.fail), []
 
     def write(path, *content):
         if written:
@@ -169,13 +169,13 @@ def test_an_authority_that_is_half_written_is_made_anew(tmp_path, monkeypatch):
 
 
 def test_data_that_was_set_aside_is_never_deleted(layout):
-    """Earlier copies are numbered, and `take_back` restores the newest."""
+    """Earlier copies are numbered, and `restore_set_aside_data` restores the newest."""
     log = layout.store_data / "member/wal/0.wal"
     for content in ("first", "second", "third"):
         log.parent.mkdir(parents=True)
         log.write_text(content)
-        set_aside(layout, "readdress")
-    take_back(layout, "readdress")
+        set_etcd_data_aside(layout, "readdress")
+    restore_set_aside_data(layout, "readdress")
     logs = sorted(layout.manager.glob("etcd.before-readdress-*/member/wal/0.wal"))
     assert [path.read_text() for path in (*logs, log)] == ["first", "second", "third"]
 
@@ -192,14 +192,14 @@ def test_data_that_go_on_alone_stay_on_their_disk(layout, monkeypatch):
         (beside.store_data / "member/wal").mkdir(parents=True)
         (beside.store_data / "member/wal/0.wal").write_text("new")
 
-    monkeypatch.setattr(alone, "restore_data", restored)
-    monkeypatch.setattr(alone, "raise_generation", lambda *_: 2)
-    assert alone.go_alone(layout, "n1", ADDRESS) == 2
+    monkeypatch.setattr(single_member, "restore_data", restored)
+    monkeypatch.setattr(single_member, "raise_generation", lambda *_: 2)
+    assert single_member.make_single_member(layout, "n1", ADDRESS) == 2
     assert log.read_text() == "new"
-    take_back(layout, "readdress")
+    restore_set_aside_data(layout, "readdress")
     assert log.read_text() == "new"
     shutil.rmtree(layout.store_data)  # as if it had been broken off between both renames
-    take_back(layout, "readdress")
+    restore_set_aside_data(layout, "readdress")
     assert log.read_text() == "old"
     assert not (layout.manager / "alone").exists()
 
@@ -236,13 +236,13 @@ def test_a_backup_may_be_restored_twice(tmp_path):
 @pytest.fixture
 def quick(monkeypatch):
     """Make keys at the lowest cost."""
-    monkeypatch.setattr(sealed, "COST_LOG2", sealed.COSTS_LOG2[0])
+    monkeypatch.setattr(encryption, "COST_LOG2", encryption.COSTS_LOG2[0])
 
 
 def seal(*parts: bytes, secret="secret") -> bytes:
     """Return the sealed form of some parts."""
     file = io.BytesIO()
-    into = Sealed(file, secret)
+    into = EncryptingWriter(file, secret)
     for part in parts:
         into.write(part)
     into.finish()
@@ -251,7 +251,7 @@ def seal(*parts: bytes, secret="secret") -> bytes:
 
 def unseal(content: bytes, secret="secret") -> bytes:
     """Return what was sealed."""
-    return b"".join(unsealed(io.BytesIO(content), secret, "f"))
+    return b"".join(decrypt_chunks(io.BytesIO(content), secret, "f"))
 
 
 @pytest.mark.usefixtures("quick")
@@ -271,7 +271,7 @@ def test_files_of_earlier_releases_open():
     for text, secret in ((WITH_PASSPHRASE, "secret"), (WITH_KEY, KEYS)):
         content = base64.b64decode(text)
         assert unseal(content, secret) == b"as before"
-        assert is_sealed_with_key(io.BytesIO(content), "f") is (secret is KEYS)
+        assert is_encrypted_with_key(io.BytesIO(content), "f") is (secret is KEYS)
 
 
 def test_the_first_key_seals_and_the_number_of_another_one_is_told():
@@ -291,7 +291,11 @@ def test_chunks_cannot_be_cut_off_moved_or_changed():
     """A cut between two chunks is noticed, too."""
     chunk = CHUNK_BYTES + TAG_BYTES
     whole = seal(b"a" * CHUNK_BYTES, b"b" * CHUNK_BYTES, b"c")
-    head, first, second = whole[:HEAD_BYTES], whole[HEAD_BYTES:][:chunk], whole[HEAD_BYTES:][chunk:]
+    head, first, second = (
+        whole[:HEADER_BYTES],
+        whole[HEADER_BYTES:][:chunk],
+        whole[HEADER_BYTES:][chunk:],
+    )
     swapped = head + second[:chunk] + first + second[chunk:]
     for content in (head, head + first, head + second, swapped, whole[:-1] + b"!", whole[:40]):
         with pytest.raises(InvalidRequest, match="f is incomplete or was changed"):
@@ -313,8 +317,8 @@ def test_only_the_newest_backups_stay(tmp_path):
     assert names[0] == "dray-20270115T080000Z.backup"
     for name in (*names, "dray-mine.backup", f"{names[0]}.copy"):
         (tmp_path / name).touch()
-    assert [path.name for path in keep_backups(tmp_path)] == names[:2]
-    assert keep_backups(tmp_path) == ()
+    assert [path.name for path in prune_backups(tmp_path)] == names[:2]
+    assert prune_backups(tmp_path) == ()
     left = {path.name for path in tmp_path.iterdir()}
     assert left == {*names[2:], "dray-mine.backup", f"{names[0]}.copy"}
 
@@ -324,7 +328,7 @@ def test_a_wrong_clock_removes_no_good_backup(tmp_path):
     older, new, future = (tmp_path / backup_name(NOW_S + s) for s in (-60.0, 0.0, YEAR_S))
     for path in (older, new, future):
         path.touch()
-    assert keep_backups(tmp_path, 1, new) == (older,)
+    assert prune_backups(tmp_path, 1, new) == (older,)
 
 
 def test_a_start_under_a_wrong_clock_leaves_valid_certificates(layout):
@@ -332,7 +336,7 @@ def test_a_start_under_a_wrong_clock_leaves_valid_certificates(layout):
     issue_store_certificate(layout, read_store_authority(layout), ADDRESS, NOW_S)
     assert renew_store_certificate(layout, NOW_S + 20 * YEAR_S)
     for path in (layout.store_identity.cert, layout.store_identity.ca):
-        assert life_of(path.read_bytes()).covers(NOW_S)
+        assert validity_of(path.read_bytes()).covers(NOW_S)
     assert not renew_store_certificate(layout, NOW_S + 20 * YEAR_S)
 
 
@@ -347,7 +351,7 @@ def test_what_broke_off_is_removed_later(tmp_path):
     ):
         (tmp_path / path).touch()
         os.utime(tmp_path / path, (NOW_S - age_s, NOW_S - age_s))
-    remove_broken(tmp_path, NOW_S)
+    remove_partial_backups(tmp_path, NOW_S)
     assert {path.name for path in tmp_path.iterdir()} == {f".{name}.b2", f".{name}", name}
 
 

@@ -6,8 +6,12 @@ import json
 
 import pytest
 
-from dray.cli.machine.core.engine_settings import is_only_added, obstacle, with_live_restore
-from dray.cli.machine.core.units import runs, unit_text
+from dray.cli.machine.core.engine_settings import (
+    is_unedited_since,
+    live_restore_obstacle,
+    with_live_restore,
+)
+from dray.cli.machine.core.units import is_unit_running, unit_text
 
 PACKAGED = (
     "[Unit]\n[Service]\nDynamicUser=yes\nExecStart=/opt/dray/bin/dray x run\nRestart=always\n"
@@ -43,25 +47,25 @@ def test_whether_a_unit_runs(state: str, restarts: int, since_s: float, expected
         f"ActiveState={state}\nNRestarts={restarts}\n"
         f"ActiveEnterTimestampMonotonic={since_s * 1e6:.0f}\n"
     )
-    assert runs(properties, 100.0) is expected
+    assert is_unit_running(properties, 100.0) is expected
 
 
 def test_a_unit_that_there_is_not_does_not_run() -> None:
     """What systemd says of it has no times."""
-    assert not runs("ActiveState=inactive\nActiveEnterTimestampMonotonic=\n", 100.0)
-    assert not runs("", 100.0)
+    assert not is_unit_running("ActiveState=inactive\nActiveEnterTimestampMonotonic=\n", 100.0)
+    assert not is_unit_running("", 100.0)
 
 
 @pytest.mark.parametrize("before", ["", " \n", '{"log-driver": "local"}', "{}"])
 def test_live_restore_is_added_to_what_there_is(before: str) -> None:
     """Other settings stay, and it is seen later that nothing else has changed."""
-    assert obstacle(before) == ""
+    assert live_restore_obstacle(before) == ""
     now = with_live_restore(before)
     assert json.loads(now) == json.loads(before.strip() or "{}") | {"live-restore": True}
     assert with_live_restore(now) == now
-    assert is_only_added(before, now)
-    assert not is_only_added(before, now.replace("{", '{"debug": true,'))
-    assert not is_only_added(before, "")
+    assert is_unedited_since(before, now)
+    assert not is_unedited_since(before, now.replace("{", '{"debug": true,'))
+    assert not is_unedited_since(before, "")
 
 
 @pytest.mark.parametrize(
@@ -74,4 +78,4 @@ def test_live_restore_is_added_to_what_there_is(before: str) -> None:
 )
 def test_what_somebody_wrote_into_the_engines_settings_is_respected(text: str, reason: str) -> None:
     """A file that cannot be read, or that says no, is left alone."""
-    assert obstacle(text) == reason
+    assert live_restore_obstacle(text) == reason

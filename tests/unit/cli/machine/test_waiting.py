@@ -16,7 +16,7 @@ from dray.access.authority import Authority
 from dray.cli.machine import readdressing, setup
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store import address
-from dray.cli.machine.supervision.services import Unattended
+from dray.cli.machine.supervision.services import ForegroundServices
 from dray.clock import SystemClock
 from dray.errors import DeadlineExceeded, Unavailable
 from dray.model import NodeCondition
@@ -57,12 +57,12 @@ def test_a_slow_scheduler_ends_no_dray_secure(
 ) -> None:
     """Its etcd gets another server meanwhile, and its calls take longer than they may."""
     layout, said = Layout(tmp_path), list[str]()
-    own = setup.Setup(layout, Unattended(layout), said.append)
+    own = setup.Setup(layout, ForegroundServices(layout), said.append)
     own._steps.clock = Clock()
     monkeypatch.setattr(setup, "Client", Client)
     authority = Authority.new(0.0).key.public_key()
-    made = setup.Made(CLUSTER_ID, "192.0.2.1", Tls(b"", b"", b""), authority)
-    assert asyncio.run(own.wait_followed(made)) == ()
+    made = setup.CreatedCluster(CLUSTER_ID, "192.0.2.1", Tls(b"", b"", b""), authority)
+    assert asyncio.run(own.wait_for_rejoined_nodes(made)) == ()
     assert said == ["1 of 1 machines have certificates"]
 
 

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from dray.cli.docker_api.core.names import known_names
+from dray.cli.docker_api.core.service_requests import new_service
 from dray.cli.docker_api.core.values import Json, object_id
-from dray.cli.docker_api.core.wanted import new_service
 from dray.cli.swarm.core.compose_files import StackFiles, stack_files
-from dray.cli.swarm.core.listing import Listing, stacks
-from dray.cli.swarm.core.machines import machines
+from dray.cli.swarm.core.listing import SwarmSnapshot, group_into_stacks
+from dray.cli.swarm.core.node_mapping import match_nodes
 from dray.compose import Loaded, LoadRequest, load
-from dray.compose.canonical.printed import yaml_text
+from dray.compose.canonical.yaml_output import yaml_text
 from dray.model import ProjectSpec
 from tests.unit.cli.docker_api.test_services import NAMES, PROJECT, SPEC
 from tests.unit.cli.swarm.builders import (
@@ -57,10 +57,10 @@ def loaded(files: StackFiles) -> ProjectSpec:
     return found.project
 
 
-def written(listing: Listing, *ended: str, strangers: Sequence[str] = ()) -> StackFiles:
+def written(listing: SwarmSnapshot, *ended: str, strangers: Sequence[str] = ()) -> StackFiles:
     """Return the first stack's files."""
-    known = machines(listing.nodes, ())
-    return stack_files(stacks(listing.services)[0], listing, known, ended, strangers)
+    known = match_nodes(listing.nodes, ())
+    return stack_files(group_into_stacks(listing.services)[0], listing, known, ended, strangers)
 
 
 def test_a_service_with_everything_comes_to_the_same() -> None:
@@ -70,7 +70,7 @@ def test_a_service_with_everything_comes_to_the_same() -> None:
     container["Mounts"][1] |= {"Source": "/sys"}
     spec["TaskTemplate"]["Placement"].pop("Platforms")
     spec["TaskTemplate"].pop("ForceUpdate")
-    listing = Listing(
+    listing = SwarmSnapshot(
         ({"ID": "1", "Spec": spec},),
         networks=tuple(
             {"Id": object_id("network", name), "Name": name, "Labels": labels}
@@ -93,7 +93,7 @@ def test_a_service_with_everything_comes_to_the_same() -> None:
     assert external == {"shop_default": False, "edge": True}
 
 
-SHOP = Listing(
+SHOP = SwarmSnapshot(
     (
         a_listed_service(
             "shop_db",
@@ -127,7 +127,9 @@ def data_of(*mounts: Json, nodes: tuple[str, ...], **spec: Any) -> ProjectSpec:
     """Return the project of a service with mounts whose tasks are on nodes."""
     service = a_listed_service("shop_db", "shop", container={"Mounts": list(mounts)}, **spec)
     tasks = tuple(a_listed_task("shop_db", f"id-{each}") for each in nodes)
-    return loaded(written(Listing((service,), tasks, NODES, (a_network("shop_default", "shop"),))))
+    return loaded(
+        written(SwarmSnapshot((service,), tasks, NODES, (a_network("shop_default", "shop"),)))
+    )
 
 
 NFS: Json = {"VolumeOptions": {"DriverConfig": {"Options": {"type": "nfs", "device": ":/a"}}}}
@@ -181,7 +183,9 @@ def test_what_was_stopped_to_move_stays_where_its_data_is(
     """The Swarm knows no task of it any more; dray may have machines that the Swarm has not."""
     service = a_listed_service("shop_db", "shop", container={"Mounts": [a_mount("shop_data")]})
     before = {"shop_db": tuple(f"id-{each}" for each in homes)}
-    listing = Listing((service,), (), NODES, (a_network("shop_default", "shop"),), held=before)
+    listing = SwarmSnapshot(
+        (service,), (), NODES, (a_network("shop_default", "shop"),), held=before
+    )
     found = written(listing, strangers=["n9"]).compose
     told = found["services"]["db"]["deploy"]["placement"]["constraints"]
     assert told == [f"node.hostname {each}" for each in held]
@@ -194,7 +198,7 @@ def test_a_machine_that_joined_the_swarm_again_keeps_its_service() -> None:
     service = a_listed_service("shop_db", "shop", container={"Mounts": [a_mount("shop_data")]})
     tasks = (a_listed_task("shop_db", "id-n1"), a_listed_task("shop_db", "id-n2"))
     networks = (a_network("shop_default", "shop"),)
-    project = loaded(written(Listing((service,), tasks, (*NODES, former), networks)))
+    project = loaded(written(SwarmSnapshot((service,), tasks, (*NODES, former), networks)))
     assert [each.value for each in project.services[0].placement.constraints] == ["n3"]
 
 
@@ -216,7 +220,7 @@ def test_networks_that_protect_stay_so() -> None:
     )
     attached = {"Networks": [{"Target": each["Id"]} for each in networks]}
     service = a_listed_service("shop_web", "shop", template=attached)
-    found = loaded(written(Listing((service,), networks=networks))).networks
+    found = loaded(written(SwarmSnapshot((service,), networks=networks))).networks
     assert {each.name: (each.external, each.internal) for each in found} == {
         "shop_back": (False, True),
         "outer": (True, False),
@@ -227,7 +231,7 @@ def test_networks_that_protect_stay_so() -> None:
 def test_an_encrypted_network_is_refused_with_its_line() -> None:
     """Nothing that protects is dropped in silence."""
     network = a_network("shop_default", "shop", Options={"encrypted": ""})
-    files = written(Listing((a_listed_service("shop_web", "shop"),), networks=(network,)))
+    files = written(SwarmSnapshot((a_listed_service("shop_web", "shop"),), networks=(network,)))
     found = load(LoadRequest((PATH,)), Files(files))
     assert isinstance(found, Loaded)
     assert [each.path for each in found.refusals] == ["networks.default.driver_opts.encrypted"]
@@ -240,7 +244,7 @@ def test_services_of_no_stack() -> None:
         a_listed_service("two", template={"Networks": [{"Target": "host"}]}),
         a_listed_service("three", template={"Networks": [{"Target": "outer"}]}),
     )
-    project = loaded(written(Listing(services, networks=(a_network("outer"),))))
+    project = loaded(written(SwarmSnapshot(services, networks=(a_network("outer"),))))
     assert project.name == "no-stack"
     networks = {
         each.name: [attached.network for attached in each.task.networks]

@@ -9,9 +9,9 @@ import pytest
 
 from dray.cli.docker_api.core.answers.log_frames import frame
 from dray.cli.docker_api.engine import EngineReply
-from dray.cli.swarm.core.held import as_before, stopped_spec
+from dray.cli.swarm.core.suspension import original_service, stopped_spec
 from dray.cli.swarm.reading import read_swarm
-from dray.cli.swarm.secrets import handed_over
+from dray.cli.swarm.secrets import extract_secrets
 from dray.cli.swarm.swarm_services import SwarmServices
 from dray.errors import FailedPrecondition, InvalidRequest
 from tests.unit.cli.swarm.builders import (
@@ -73,7 +73,7 @@ def refused(status: int, message: str) -> EngineReply:
 async def hand_over(engine: FakeEngine) -> Any:
     """Have the secret `shop_pw` handed over."""
     fake: Any = engine
-    return await handed_over(fake, Clock(), [a_file("shop_pw", "shop")])
+    return await extract_secrets(fake, Clock(), [a_file("shop_pw", "shop")])
 
 
 def is_tidy(engine: FakeEngine) -> bool:
@@ -170,5 +170,5 @@ async def test_what_is_stopped_goes_on_where_its_data_is() -> None:
     sent = engine.sent[engine.asked.index("POST /services/db/update")]
     stopped = {"Spec": json.loads(sent[sent.index(b"{") :])}
     assert stopped["Spec"]["Mode"] == {"Replicated": {"Replicas": 0}}
-    again = as_before(stopped)["Spec"]["TaskTemplate"]
+    again = original_service(stopped)["Spec"]["TaskTemplate"]
     assert again["Placement"]["Constraints"] == ["node.id == id-n2"]

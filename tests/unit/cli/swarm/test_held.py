@@ -5,7 +5,12 @@ from __future__ import annotations
 import pytest
 
 from dray.cli.docker_api.core.values import Json
-from dray.cli.swarm.core.held import as_before, homes_before, is_held, stopped_spec
+from dray.cli.swarm.core.suspension import (
+    is_suspended,
+    original_service,
+    saved_data_nodes,
+    stopped_spec,
+)
 from tests.unit.cli.swarm.builders import a_listed_service
 
 
@@ -20,8 +25,8 @@ def test_a_stopped_service_comes_back(
     """Nothing of it is lost, whoever reads it next."""
     service = a_listed_service("shop_db", "shop", Mode=mode)
     held = service | {"Spec": stopped_spec(service["Spec"])}
-    assert (is_held(service), is_held(held)) == (False, True)
-    assert as_before(held) == service == as_before(service)
+    assert (is_suspended(service), is_suspended(held)) == (False, True)
+    assert original_service(held) == service == original_service(service)
     assert held["Spec"]["Mode"].get("Replicated", {}).get("Replicas") == replicas
     placement = held["Spec"]["TaskTemplate"].get("Placement", {})
     assert placement.get("Constraints") == constraints
@@ -34,7 +39,7 @@ def test_it_comes_back_where_its_data_is(mode: Json) -> None:
     service = a_listed_service("shop_db", "shop", template=placed, Mode=mode)
     for _ in range(2):
         held = service | {"Spec": stopped_spec(service["Spec"], ["n2"], ["node.id == n2"])}
-        assert homes_before(held) == ("n2",)
-        service = as_before(held)
+        assert saved_data_nodes(held) == ("n2",)
+        service = original_service(held)
         constraints = service["Spec"]["TaskTemplate"]["Placement"]["Constraints"]
         assert constraints == ["node.role == worker", "node.id == n2"]

@@ -13,8 +13,8 @@ from dray.cli.context import Context
 from dray.cli.docker_api.core.values import Json
 from dray.cli.settings import CliSettings
 from dray.cli.swarm.core.plan import Plan
-from dray.cli.swarm.folder import settle
 from dray.cli.swarm.importing import chosen_steps, make_plan
+from dray.cli.swarm.output_directory import freeze_stack_files
 from dray.errors import FailedPrecondition
 from tests.unit.cli.swarm.builders import a_listed_service, a_network
 from tests.unit.cli.swarm.test_engine import FakeEngine
@@ -58,7 +58,7 @@ def test_files_of_what_is_moving_stay(tmp_path: Path) -> None:
     file = tmp_path / "swarm/shop/compose.yaml"
     planned(tmp_path, web("app:1"), a_listed_service("shop_db", "shop"))
     before = file.read_text()
-    settle(file)
+    freeze_stack_files(file)
     plan = planned(tmp_path, web("app:1"))
     assert file.read_text() == before
     assert not plan.stacks[0].problems

@@ -12,8 +12,8 @@ import pytest
 
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
-from dray.cli.swarm.core.plan import Move, ServiceMove, StackMove
-from dray.cli.swarm.moving import Mover
+from dray.cli.swarm.core.plan import MigrationStrategy, ServiceMigration, StackMigration
+from dray.cli.swarm.migration import Migrator
 from dray.client import Write
 from dray.clock import ManualClock
 from dray.errors import DrayError
@@ -137,14 +137,19 @@ async def moved(
     file = folder / "compose.yaml"
     await asyncio.to_thread(file.write_text, compose)
     services = [
-        ServiceMove(name, name, "1", Move.PAUSED if name in paused else Move.BESIDE)
+        ServiceMigration(
+            name,
+            name,
+            "1",
+            MigrationStrategy.PAUSED if name in paused else MigrationStrategy.BESIDE,
+        )
         for name in ("db", "web")
     ]
-    step: Sequence[StackMove] = [StackMove("shop", "shop", str(file), tuple(services))]
+    step: Sequence[StackMigration] = [StackMigration("shop", "shop", str(file), tuple(services))]
     context = Context(CliSettings(), io.StringIO(), io.StringIO())
     both: Any = world
     try:
-        await Mover(both, both, context, Clock(), 5.0).move(step)
+        await Migrator(both, both, context, Clock(), 5.0).move(step)
     except DrayError as error:
         return error
     return None

@@ -7,9 +7,15 @@ from typing import Any
 import pytest
 
 from dray.cli.docker_api.core.values import Json
-from dray.cli.swarm.core.listing import Listing, stacks
-from dray.cli.swarm.core.machines import machines
-from dray.cli.swarm.core.plan import Move, Plan, ServiceMove, WrittenStack, plan_of
+from dray.cli.swarm.core.listing import SwarmSnapshot, group_into_stacks
+from dray.cli.swarm.core.node_mapping import match_nodes
+from dray.cli.swarm.core.plan import (
+    MigrationStrategy,
+    Plan,
+    ServiceMigration,
+    WrittenStack,
+    plan_migration,
+)
 from dray.cli.views.swarm import SwarmPlanView
 from dray.model import Availability, NodeCondition
 from dray.views import Node
@@ -25,16 +31,16 @@ from tests.unit.cli.swarm.builders import (
 NODES = tuple(map(a_swarm_node, ("n1", "n2", "n3")))
 
 
-def planned(listing: Listing, *nodes: Node) -> Plan:
+def planned(listing: SwarmSnapshot, *nodes: Node) -> Plan:
     """Return the plan of a Swarm whose files are written."""
-    found = stacks(listing.services)
+    found = group_into_stacks(listing.services)
     written = {each.project: WrittenStack(f"{each.project}/compose.yaml") for each in found}
-    return plan_of(listing, found, machines(listing.nodes, nodes), written)
+    return plan_migration(listing, found, match_nodes(listing.nodes, nodes), written)
 
 
-def moved(*tasks: Json, **service: Any) -> tuple[ServiceMove, tuple[str, ...]]:
+def moved(*tasks: Json, **service: Any) -> tuple[ServiceMigration, tuple[str, ...]]:
     """Return how the service `shop_db` moves, and what is in the way."""
-    listing = Listing((a_listed_service("shop_db", "shop", **service),), tasks, NODES)
+    listing = SwarmSnapshot((a_listed_service("shop_db", "shop", **service),), tasks, NODES)
     (stack,) = planned(listing).stacks
     return stack.services[0], stack.problems
 
@@ -55,19 +61,21 @@ NFS: Json = {"VolumeOptions": {"DriverConfig": {"Name": "nas"}}}
 @pytest.mark.parametrize(
     ("mount", "nodes", "move"),
     [
-        (a_mount("data"), ("n1",), Move.PAUSED),
-        (a_mount("data"), ("n1", "n1"), Move.BESIDE),
-        (a_mount("data"), ("n1", "n1", "n2"), Move.PAUSED),
-        (a_mount("data", ReadOnly=True), ("n1",), Move.BESIDE),
-        (a_mount("data", **NFS), ("n1",), Move.PAUSED),
-        (a_mount("data", **NFS), ("n1", "n2"), Move.BESIDE),
-        (a_mount("/srv", "bind"), ("n1",), Move.PAUSED),
-        (a_mount("/proc", "bind"), ("n1",), Move.BESIDE),
-        (a_mount("data"), (), Move.BESIDE),
+        (a_mount("data"), ("n1",), MigrationStrategy.PAUSED),
+        (a_mount("data"), ("n1", "n1"), MigrationStrategy.BESIDE),
+        (a_mount("data"), ("n1", "n1", "n2"), MigrationStrategy.PAUSED),
+        (a_mount("data", ReadOnly=True), ("n1",), MigrationStrategy.BESIDE),
+        (a_mount("data", **NFS), ("n1",), MigrationStrategy.PAUSED),
+        (a_mount("data", **NFS), ("n1", "n2"), MigrationStrategy.BESIDE),
+        (a_mount("/srv", "bind"), ("n1",), MigrationStrategy.PAUSED),
+        (a_mount("/proc", "bind"), ("n1",), MigrationStrategy.BESIDE),
+        (a_mount("data"), (), MigrationStrategy.BESIDE),
     ],
     ids=["alone", "shared", "one of two alone", "read", "NAS", "on NAS", "bind", "proc", "none"],
 )
-def test_two_never_write_where_one_did(mount: Json, nodes: tuple[str, ...], move: Move) -> None:
+def test_two_never_write_where_one_did(
+    mount: Json, nodes: tuple[str, ...], move: MigrationStrategy
+) -> None:
     """Replicas that share data already bear one more."""
     assert moved(*on(*nodes), container=mounting(mount))[0].move is move
 
@@ -77,13 +85,13 @@ def test_ports_are_taken_over(mode: str) -> None:
     """So nothing pauses for them."""
     port = {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": mode}
     found, _ = moved(*on("n1"), endpoint={"Ports": [port]})
-    assert (found.move, found.ports) == (Move.BESIDE, ("8080/tcp",))
+    assert (found.move, found.ports) == (MigrationStrategy.BESIDE, ("8080/tcp",))
 
 
 def test_the_network_of_a_machine_pauses() -> None:
     """Both containers would listen on the same ports."""
     found, _ = moved(*on("n1"), template={"Networks": [{"Target": "host"}]})
-    assert found.move is Move.PAUSED
+    assert found.move is MigrationStrategy.PAUSED
 
 
 JOB = {"ReplicatedJob": {"TotalCompletions": 1}}
@@ -92,16 +100,16 @@ JOB = {"ReplicatedJob": {"TotalCompletions": 1}}
 @pytest.mark.parametrize(
     ("mode", "condition", "state", "move", "is_in_the_way"),
     [
-        (JOB, "on-failure", "complete", Move.ENDED, False),
-        (JOB, "on-failure", "running", Move.BESIDE, True),
-        (None, "none", "complete", Move.ENDED, False),
-        (None, "none", "running", Move.BESIDE, False),
-        (None, "any", "complete", Move.BESIDE, False),
+        (JOB, "on-failure", "complete", MigrationStrategy.ENDED, False),
+        (JOB, "on-failure", "running", MigrationStrategy.BESIDE, True),
+        (None, "none", "complete", MigrationStrategy.ENDED, False),
+        (None, "none", "running", MigrationStrategy.BESIDE, False),
+        (None, "any", "complete", MigrationStrategy.BESIDE, False),
     ],
     ids=["job", "running job", "once", "still running", "always"],
 )
 def test_what_has_done_its_work_is_not_run_again(
-    mode: Json | None, condition: str, state: str, move: Move, is_in_the_way: bool
+    mode: Json | None, condition: str, state: str, move: MigrationStrategy, is_in_the_way: bool
 ) -> None:
     """And a job that is at work is not broken off."""
     spec = {"Mode": mode} if mode else {}
@@ -127,10 +135,12 @@ def test_a_service_scaled_to_0_does_not_lose_its_data(
 ) -> None:
     """The Swarm has forgotten where that is: dray is not to guess."""
     service = a_listed_service("shop_db", "shop", container=mounting(a_mount("data")))
-    listing = Listing((service,), (), NODES, held=held)
+    listing = SwarmSnapshot((service,), (), NODES, held=held)
     placed = frozenset({"db"}) if is_placed else frozenset()
     written = {"shop": WrittenStack("shop/compose.yaml", placed=placed)}
-    plan = plan_of(listing, stacks(listing.services), machines(NODES, ()), written)
+    plan = plan_migration(
+        listing, group_into_stacks(listing.services), match_nodes(NODES, ()), written
+    )
     assert bool(plan.stacks[0].problems) == is_in_the_way
 
 
@@ -138,7 +148,7 @@ def test_a_lost_machine_is_told_before_anything_pauses() -> None:
     """The Swarm would wait a day for the end of its tasks."""
     lost = a_swarm_node("n2") | {"Status": {"State": "down"}}
     tasks = (*on("n1"), *on("n2", wanted="shutdown"))
-    listing = Listing((a_listed_service("shop_db", "shop"),), tasks, (NODES[0], lost))
+    listing = SwarmSnapshot((a_listed_service("shop_db", "shop"),), tasks, (NODES[0], lost))
     (problem,) = planned(listing).stacks[0].problems
     assert "docker node rm --force id-n2" in problem
     assert not moved(*tasks)[1]
@@ -161,14 +171,16 @@ def test_who_shares_a_network_moves_together() -> None:
         attached("solo"),
     )
     names = ("blog", "proxy", "alone", "shop", "mesh", "host")
-    plan = planned(Listing(services, networks=tuple(map(a_network, names))))
+    plan = planned(SwarmSnapshot(services, networks=tuple(map(a_network, names))))
     steps = [[stack.project for stack in step] for step in plan.steps]
     assert steps == [["alone"], ["blog", "shop", "zoo"], ["no-stack"]]
 
 
 def test_stacks_get_names_that_projects_can_have() -> None:
     """No two of them the same one."""
-    found = stacks([a_listed_service(f"{name}_web", name) for name in ("Shop", "shop", "no-stack")])
+    found = group_into_stacks(
+        [a_listed_service(f"{name}_web", name) for name in ("Shop", "shop", "no-stack")]
+    )
     assert [each.project for each in found] == ["shop", "no-stack", "shop-2"]
     assert list(found[0].services) == ["web"]
 
@@ -183,7 +195,7 @@ def test_machines_are_found_by_address_or_name() -> None:
         a_swarm_node("n2") | {"Status": {"Addr": address}},
         a_swarm_node("n3"),
     )
-    found = {each.host_name: each for each in machines(nodes, (first, second))}
+    found = {each.host_name: each for each in match_nodes(nodes, (first, second))}
     assert {name: (each.name, each.is_joined) for name, each in found.items()} == {
         "N1.example.org": ("n1", True),
         "n2": ("n7", True),
@@ -202,7 +214,7 @@ def test_nodes_in_use_are_not_drained(state: str, tasks: int, is_taken_over: boo
     """A node that joined the Swarm again has left a drained entry; and dray's people may differ."""
     known = Node(a_node(1), NodeCondition.READY, tasks=tasks)
     former = a_swarm_node("n1", Availability="drain") | {"Status": {"State": state}}
-    (found,) = machines([former], [known])
+    (found,) = match_nodes([former], [known])
     assert found.availability is (Availability.DRAIN if is_taken_over else None)
 
 
@@ -213,6 +225,6 @@ def test_a_plan_in_words(check_text: Any) -> None:
         a_listed_service("shop_web", "shop", Mode={"Global": {}}),
     )
     tasks = (a_listed_task("shop_db", "id-n2"), a_listed_task("shop_web", "id-n1"))
-    plan = planned(Listing(services, tasks, NODES, (a_network("shop_default", "shop"),)))
+    plan = planned(SwarmSnapshot(services, tasks, NODES, (a_network("shop_default", "shop"),)))
     rows = SwarmPlanView(plan).table()
     check_text("\n".join(" | ".join(row).rstrip() for row in (rows.columns, *rows.rows)))

@@ -12,7 +12,7 @@ from textual.pilot import Pilot
 
 from dray.cli.app import main
 from dray.cli.ui.app import ClusterApp
-from dray.cli.ui.core.places import Kind
+from dray.cli.ui.core.locations import PageKind
 from dray.cli.ui.core.session import Session
 from dray.cli.ui.following import follow_cluster
 from dray.clock import ManualClock
@@ -50,7 +50,7 @@ class Shown:
 
 
 @asynccontextmanager
-async def shown(kind: Kind = Kind.PROJECTS) -> AsyncIterator[Shown]:
+async def shown(kind: PageKind = PageKind.PROJECTS) -> AsyncIterator[Shown]:
     """Show the shop's cluster."""
     session, client = Session(kind=kind), FakeClient(shop())
     news = asyncio.create_task(follow_cluster(session.cluster, client))  # type: ignore[arg-type]
@@ -105,7 +105,7 @@ async def test_logs_are_read_filtered_and_saved(tmp_path) -> None:
 
 async def test_a_role_that_may_not_change_is_told_so_instead_of_asked() -> None:
     """The cluster refuses already to say what the change would do."""
-    async with shown(Kind.NODES) as screen:
+    async with shown(PageKind.NODES) as screen:
         await screen.press("D", "Drain n1", "moves from n1 to n2")
         await screen.press("n", "Nothing was changed")
         screen.client.refusal = PermissionDenied("eve is a viewer and may not do this")
@@ -127,7 +127,7 @@ async def test_the_mouse_and_a_restart() -> None:
 
 async def test_what_nodes_and_projects_store() -> None:
     """Images and volumes of all nodes, secrets and configs by name, and routes."""
-    async with shown(Kind.IMAGES) as screen:
+    async with shown(PageKind.IMAGES) as screen:
         await screen.press("", "3 images", "shop/web", "registry.example/web:0.9")
         await screen.press("P", "Remove 1 image from 3 nodes", "n1: 1 image")
         await screen.press("y", "Removed 1 image")
@@ -143,7 +143,7 @@ async def test_what_nodes_and_projects_store() -> None:
 
 async def test_graphs_of_the_last_hour() -> None:
     """A node that does not know it is named, and the others are shown."""
-    async with shown(Kind.SERVICES) as screen:
+    async with shown(PageKind.SERVICES) as screen:
         screen.client.older = frozenset({"n3"})
         await screen.press("down down down down u", "graphs of shop/web", "% now, at most ")
         await screen.press("", "incomplete: n3 runs an older version", "60 min ago")
@@ -151,10 +151,10 @@ async def test_graphs_of_the_last_hour() -> None:
 
 async def test_jobs_events_and_explanations() -> None:
     """Jobs say how they went; events come newest first; what is wrong stands beside a service."""
-    async with shown(Kind.JOBS) as screen:
+    async with shown(PageKind.JOBS) as screen:
         await screen.press("", "shop/backup", "0 3 * * *", "in 23 h", "run 7 ended")
         await screen.press("c", "next", "exit_code")
-    async with shown(Kind.EVENTS) as screen:
+    async with shown(PageKind.EVENTS) as screen:
         await screen.press("", "is unhealthy", "2 events")
         await screen.press("enter", "web.3")
         await screen.press("e", "web.3: the check failed 3 times")

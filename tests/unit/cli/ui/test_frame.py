@@ -6,15 +6,15 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.ui.core.frame import frame
-from dray.cli.ui.core.places import Kind
+from dray.cli.ui.core.frame import render_frame
+from dray.cli.ui.core.locations import PageKind
 from dray.cli.ui.core.session import Session
-from dray.cli.ui.core.spans import cells
+from dray.cli.ui.core.spans import display_width
 from dray.views import WatchResponse
 from tests.screen.cluster import HEADER, NOW_S, shop
 
 
-def a_session(kind: Kind = Kind.PROJECTS, project: str = "") -> Session:
+def a_session(kind: PageKind = PageKind.PROJECTS, project: str = "") -> Session:
     """Return a session that knows the shop's cluster."""
     session = Session(project, kind)
     session.cluster.take(WatchResponse(HEADER, is_complete=True, changes=tuple(shop())), NOW_S)
@@ -26,7 +26,7 @@ def a_session(kind: Kind = Kind.PROJECTS, project: str = "") -> Session:
 
 def picture(session: Session, width: int = 80, height: int = 24) -> list[str]:
     """Return what the screen shows, as text."""
-    return [line.text.rstrip() for line in frame(session, width, height, NOW_S)]
+    return [line.text.rstrip() for line in render_frame(session, width, height, NOW_S)]
 
 
 @pytest.mark.parametrize(
@@ -42,21 +42,21 @@ def test_pages(keys: str, check_text) -> None:
     check_text(picture(session))
 
 
-@pytest.mark.parametrize("kind", list(Kind))
-def test_every_page_fits_every_terminal(kind: Kind) -> None:
+@pytest.mark.parametrize("kind", list(PageKind))
+def test_every_page_fits_every_terminal(kind: PageKind) -> None:
     """There is a line for each of the terminal's, and none is wider but in the tiniest."""
     for width, height in ((200, 50), (150, 20), (80, 24), (50, 12), (20, 4), (1, 1)):
         session = a_session(kind)
         for key in ("", "/", "w", "enter", ":"):
             session.press(key)
-            lines = frame(session, width, height, NOW_S)
+            lines = render_frame(session, width, height, NOW_S)
             assert len(lines) == height
-            assert width < 50 or all(cells(line.text) <= width for line in lines)
+            assert width < 50 or all(display_width(line.text) <= width for line in lines)
 
 
 def test_texts_of_users_do_not_reach_the_terminal() -> None:
     """A reason may have any characters; what a terminal would obey is left out."""
-    session = a_session(Kind.TASKS)
+    session = a_session(PageKind.TASKS)
     key, task = next(iter(session.cluster.shown.tasks.items()))
     session.cluster.shown.tasks[key] = replace(task, reason="\x1b[2J\x07gone\nnext\u202e")
     session.refresh()
@@ -70,6 +70,6 @@ def test_a_lost_connection_is_a_note_at_the_foot() -> None:
     session = a_session()
     session.cluster.lose("the leader is gone", NOW_S)
     assert "no connection" not in "\n".join(picture(session)).lower()  # it may be back at once
-    lines = [line.text for line in frame(session, 80, 24, NOW_S + 3)]
+    lines = [line.text for line in render_frame(session, 80, 24, NOW_S + 3)]
     assert "this is the state of 3 s ago. Trying again: the leader" in lines[-2]
     assert any("shop" in line for line in lines)

@@ -6,10 +6,10 @@ import pytest
 
 from dray.cli.ui.core.changes import Restart, Scale, SetAvailability, scale_question
 from dray.cli.ui.core.commands import COMMANDS
-from dray.cli.ui.core.effects import Carry, Copy, Effect, Plan, Quit, Shell
-from dray.cli.ui.core.frame import frame
+from dray.cli.ui.core.effects import ApplyChange, Copy, Effect, PreviewChange, Quit, Shell
+from dray.cli.ui.core.frame import render_frame
+from dray.cli.ui.core.locations import PageKind, PageLocation
 from dray.cli.ui.core.pages import ListPage
-from dray.cli.ui.core.places import Kind, Place
 from dray.cli.ui.core.session import Session
 from dray.model import Availability, ServiceKey
 from dray.views import TaskTarget
@@ -34,7 +34,7 @@ def names(session: Session) -> list[str]:
 
 def test_no_key_has_two_meanings_on_a_page() -> None:
     """And every command has a name of its own."""
-    for kind in Kind:
+    for kind in PageKind:
         keys = [key for each in COMMANDS if kind in each.kinds for key in each.keys.split()]
         assert len(keys) == len(set(keys)), kind
     assert len({each.name for each in COMMANDS}) == len(COMMANDS)
@@ -43,19 +43,19 @@ def test_no_key_has_two_meanings_on_a_page() -> None:
 @pytest.mark.parametrize(
     ("keys", "place"),
     [
-        ("down enter", Place(Kind.SERVICES, "shop")),
-        ("down right right", Place(Kind.TASKS, "shop", ("db",))),
-        ("down right right right", Place(Kind.LOGS, "shop", ("db",), (1,))),
-        ("down right right left left", Place(Kind.PROJECTS)),
-        ("4 enter", Place(Kind.TASKS, node="n1")),
-        ("down l", Place(Kind.LOGS, "shop")),
-        ("down enter h", Place(Kind.HISTORY, "shop", ("db",))),
-        ("down enter space space l", Place(Kind.LOGS, "shop", ("db", "mail"))),
-        ("4 v", Place(Kind.EVENTS, node="n1")),
-        (": n o d enter", Place(Kind.NODES)),
+        ("down enter", PageLocation(PageKind.SERVICES, "shop")),
+        ("down right right", PageLocation(PageKind.TASKS, "shop", ("db",))),
+        ("down right right right", PageLocation(PageKind.LOGS, "shop", ("db",), (1,))),
+        ("down right right left left", PageLocation(PageKind.PROJECTS)),
+        ("4 enter", PageLocation(PageKind.TASKS, node="n1")),
+        ("down l", PageLocation(PageKind.LOGS, "shop")),
+        ("down enter h", PageLocation(PageKind.HISTORY, "shop", ("db",))),
+        ("down enter space space l", PageLocation(PageKind.LOGS, "shop", ("db", "mail"))),
+        ("4 v", PageLocation(PageKind.EVENTS, node="n1")),
+        (": n o d enter", PageLocation(PageKind.NODES)),
     ],
 )
-def test_where_keys_lead(keys: str, place: Place) -> None:
+def test_where_keys_lead(keys: str, place: PageLocation) -> None:
     """The arrow keys alone lead from a project to the logs of its tasks, and back."""
     session = a_session()
     press(session, keys)
@@ -64,7 +64,7 @@ def test_where_keys_lead(keys: str, place: Place) -> None:
 
 def test_a_filter_narrows_with_every_letter() -> None:
     """Words may be in any column; escape takes the filter away before it leaves the page."""
-    session = a_session(Kind.TASKS)
+    session = a_session(PageKind.TASKS)
     press(session, "/ u n h e a l")
     assert names(session) == ["shop/web.3"]
     press(session, "enter escape")
@@ -75,7 +75,7 @@ def test_a_filter_narrows_with_every_letter() -> None:
 
 def test_sorting_keeps_what_is_selected() -> None:
     """A column sorts one way, and the other way the second time."""
-    session = a_session(Kind.TASKS)
+    session = a_session(PageKind.TASKS)
     press(session, "down down")
     page = session.page
     assert isinstance(page, ListPage)
@@ -89,17 +89,17 @@ def test_sorting_keeps_what_is_selected() -> None:
 
 def test_the_unwell_are_first_where_use_is_shown() -> None:
     """Then the busiest."""
-    assert names(a_session(Kind.USE))[:3] == ["shop/web.3", "shop/web.1", "shop/web.2"]
+    assert names(a_session(PageKind.USE))[:3] == ["shop/web.3", "shop/web.1", "shop/web.2"]
 
 
 def test_what_is_asked_of_the_cluster() -> None:
     """Changes concern all that is marked, or what is selected; first it is asked what they do."""
-    session = a_session(Kind.SERVICES, "shop")
-    assert press(session, "S 1 5 backspace enter") == Plan(Scale("shop", ("db",), 1))
-    assert press(session, "space space R") == Plan(
+    session = a_session(PageKind.SERVICES, "shop")
+    assert press(session, "S 1 5 backspace enter") == PreviewChange(Scale("shop", ("db",), 1))
+    assert press(session, "space space R") == PreviewChange(
         Restart((ServiceKey("shop", "db"), ServiceKey("shop", "mail")))
     )
-    drain = Plan(SetAvailability(("n2",), Availability.DRAIN))
+    drain = PreviewChange(SetAvailability(("n2",), Availability.DRAIN))
     assert press(session, "4 down D") == drain
     assert press(session, "3 s") == Shell(TaskTarget(task_id(4), "shop"), "shop/db.1")
     assert press(session, "q") == Quit()
@@ -114,7 +114,7 @@ def test_a_change_is_asked_about_once() -> None:
     assert press(session, "n") is None
     assert session.question != question
     session.question = question
-    assert press(session, "y") == Carry(question)
+    assert press(session, "y") == ApplyChange(question)
 
 
 def test_a_question_that_comes_late_is_not_answered_by_chance() -> None:
@@ -132,18 +132,18 @@ def test_a_question_that_comes_late_is_not_answered_by_chance() -> None:
 
 def test_commands_say_when_they_cannot() -> None:
     """A name that is none, a page that has it not, a number that is none."""
-    session = a_session(Kind.NODES)
+    session = a_session(PageKind.NODES)
     for line, said in (("grow", "no command"), ("scale 3", "not available on this page")):
         session.run_line(line)
         assert said in session.note
-    session = a_session(Kind.SERVICES)
+    session = a_session(PageKind.SERVICES)
     session.run_line("scale many")
     assert "not a number of replicas" in session.note
 
 
 def test_values_can_be_copied() -> None:
     """The values of an object are a list; Enter copies one."""
-    session = a_session(Kind.NODES)
+    session = a_session(PageKind.NODES)
     press(session, "c")
     assert "address" in names(session)
     session.run_line("sort name")
@@ -156,10 +156,10 @@ def test_values_can_be_copied() -> None:
 def test_the_mouse() -> None:
     """A click selects a row, opens a tab or sorts; a second click opens the row."""
     session = a_session()
-    lines = frame(session, 80, 24, NOW_S)
+    lines = render_frame(session, 80, 24, NOW_S)
     row = next(line for line in lines if "shop" in line.text)
     session.click(row, 5)
     session.click(row, 5, is_double=True)
-    assert session.page.place == Place(Kind.SERVICES, "shop")
+    assert session.page.place == PageLocation(PageKind.SERVICES, "shop")
     session.click(lines[0], lines[0].text.index("nodes"))
-    assert session.page.place == Place(Kind.NODES)
+    assert session.page.place == PageLocation(PageKind.NODES)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dray.cli.views.access import SelfView, TokensView, UsersView, rights
+from dray.cli.views.access import TokensView, UsersView, WhoamiView, describe_permissions
 from dray.cli.views.authority import AuthorityView
 from dray.cli.views.secrets_keys import SecretsKeysView
 from dray.views import (
@@ -66,7 +66,7 @@ def test_users_and_oneself() -> None:
             "created": "2023-11-14T22:12:20.000Z",
         }
     ]
-    own = SelfView(dan, "c1", "prod", NOW_S)
+    own = WhoamiView(dan, "c1", "prod", NOW_S)
     assert own.table().rows[0][2] == (
         "change the projects shop*, bank with at most 7.5 CPUs, 16GiB in all and look at the others"
     )
@@ -84,7 +84,7 @@ def test_users_and_oneself() -> None:
 @pytest.mark.parametrize("role", list(Role))
 def test_every_role_is_explained(role: Role) -> None:
     """In words that end "you may …"."""
-    assert rights(User("dan", role)).split()[0] in {"do", "change", "look", "manage"}
+    assert describe_permissions(User("dan", role)).split()[0] in {"do", "change", "look", "manage"}
 
 
 def test_authorities() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.views.cost import cost_of
+from dray.cli.views.cost import compute_costs
 from dray.model import NodeCapacity, NodeCondition, ResourceReservations
 from dray.names import NodeId
 from dray.views import Node, SlotState, Task
@@ -34,7 +34,7 @@ def test_a_project_pays_for_its_share_of_each_machine() -> None:
         a_task_on(node_id(3), "blog"),
         a_task_on(None, "blog"),
     ]
-    view = cost_of(nodes, tasks, reservations, ["n2"])
+    view = compute_costs(nodes, tasks, reservations, ["n2"])
     assert list(view.projects) == ["shop", "blog"]
     assert view.projects["shop"] == pytest.approx((2, 0.025 + 0.05))
     assert view.projects["blog"] == pytest.approx((2, 0.10))
@@ -50,6 +50,6 @@ def test_what_is_given_out_twice_is_paid_once() -> None:
     assert node.info is not None
     assert node.info.capacity == NodeCapacity(4_000, 8 * GIB)
     tasks = [a_task_on(node_id(1), "shop"), a_task_on(node_id(1), "blog")]
-    view = cost_of([node], tasks, full, ["n1"])
+    view = compute_costs([node], tasks, full, ["n1"])
     assert view.projects == {"shop": (1, 0.5), "blog": (1, 0.5)}
     assert (view.unused, view.spare) == (0.0, {})

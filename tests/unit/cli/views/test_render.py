@@ -10,7 +10,7 @@ import pytest
 import yaml
 from rich.console import Console
 
-from dray.cli.screen.render import PIPE_WIDTH, grid, show, write_table
+from dray.cli.screen.render import PIPE_WIDTH, show, to_rich_table, write_table
 from dray.cli.settings import OutputFormat
 from dray.cli.views.installation import ComponentVersion, VersionsView
 from dray.cli.views.tables import Table
@@ -96,7 +96,7 @@ def test_a_pipe_gets_what_rich_would_draw(cells: tuple[str, str]) -> None:
     stream = io.StringIO()
     show(_Shown(table), OutputFormat.TABLE, stream)
     drawn = io.StringIO()
-    Console(file=drawn, width=PIPE_WIDTH, color_system=None).print(grid(table))
+    Console(file=drawn, width=PIPE_WIDTH, color_system=None).print(to_rich_table(table))
     # Rich gives no width to control characters, which shifts its columns.
     plain = str.split if "\x1b" in cells[0] else str.rstrip
     ours, its = (list(map(plain, each.getvalue().splitlines())) for each in (stream, drawn))

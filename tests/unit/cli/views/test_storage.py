@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.storage.core import pruned, volumes_named, volumes_of
+from dray.cli.storage.core import find_volumes_by_name, plan_prune, volumes_of
 from dray.cli.views.storage import DiskView, ImagesView, prune_lines
 from dray.images import full_name
 from dray.views import StorageAnswer, StoredImage, StoredVolume
@@ -34,7 +34,7 @@ def test_names_of_images_are_compared_in_full(short: str, full: str) -> None:
 def test_only_images_without_a_name_go_by_themselves() -> None:
     """A tag means that somebody may want it; what a container has stays in any case."""
     nodes = {"n1": StorageAnswer(IMAGES, build_cache_bytes=5 * MB), "n2": StorageAnswer((USED,))}
-    (prune,) = pruned(nodes, (), is_all=False)
+    (prune,) = plan_prune(nodes, (), is_all=False)
     assert (prune.node, prune.names) == ("n1", ("web@sha256:c3", "sha256:d4"))
     assert prune.bytes_min == (30 + 1 + 5) * MB
 
@@ -42,9 +42,9 @@ def test_only_images_without_a_name_go_by_themselves() -> None:
 def test_what_services_need_stays() -> None:
     """Also the images of revisions that they can go back to, by tag or digest."""
     nodes = {"n1": StorageAnswer(IMAGES)}
-    (prune,) = pruned(nodes, ("docker.io/library/web:1",), is_all=True)
+    (prune,) = plan_prune(nodes, ("docker.io/library/web:1",), is_all=True)
     assert prune.images == (LOST, BARE)
-    (prune,) = pruned(nodes, ("web:3@sha256:c3",), is_all=True)
+    (prune,) = plan_prune(nodes, ("web:3@sha256:c3",), is_all=True)
     assert prune.images == (OLD, BARE)
 
 
@@ -53,8 +53,8 @@ def test_a_volume_has_two_names() -> None:
     ours, theirs = StoredVolume("shop_data", project="shop", key="data"), StoredVolume("data")
     nodes = {"n1": StorageAnswer(volumes=(ours, theirs)), "n2": StorageAnswer(volumes=(ours,))}
     for name in ("shop/data", "shop_data"):
-        assert volumes_named(name, nodes) == [("n1", ours), ("n2", ours)]
-    assert volumes_named("data", nodes) == [("n1", theirs)]
+        assert find_volumes_by_name(name, nodes) == [("n1", ours), ("n2", ours)]
+    assert find_volumes_by_name("data", nodes) == [("n1", theirs)]
 
 
 def test_an_image_has_one_row_for_all_nodes() -> None:
@@ -75,8 +75,8 @@ def test_only_unused_anonymous_volumes_are_pruned_and_only_on_request() -> None:
     used = StoredVolume("b", project="shop", key="db.1.p4r5st@/data", users=("shop/db.1",))
     others = (StoredVolume("shop_data", project="shop", key="data"), StoredVolume("c" * 64))
     nodes = {"n1": StorageAnswer(volumes=(left, used, *others))}
-    assert pruned(nodes, (), is_all=True) == []
-    (prune,) = pruned(nodes, (), is_all=False, with_volumes=True)
+    assert plan_prune(nodes, (), is_all=True) == []
+    (prune,) = plan_prune(nodes, (), is_all=False, with_volumes=True)
     assert (prune.volumes, prune.bytes_min) == ((left,), MB)
     assert "    shop/db.1.x7k2mq@/data" in prune_lines(prune)
     assert left in [placed.volume for placed in volumes_of(nodes)]

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.x509.oid import NameOID
 
 from dray.access.authority import Authority, new_key
+from dray.access.certificate_info import authority_ids, signer_id, valid_until_unix_s, validity_of
 from dray.access.identity import Identity, IdentityKind
-from dray.access.reading import authority_ids, life_of, signer_id, valid_until_unix_s
 from dray.errors import InvalidRequest
 
 NOW_S = 1_900_000_000.0
@@ -36,7 +36,7 @@ def test_a_certificate_of_the_cluster_says_when_it_was_made_and_by_whom() -> Non
     """It begins a day earlier, for clocks that are behind."""
     identity = Identity(IdentityKind.USER, "ann")
     pem = CLUSTER.certify(new_key().public_key(), identity, NOW_S, valid_s=3_600.0)
-    life = life_of(pem)
+    life = validity_of(pem)
     assert (life.begins_unix_s, life.made_unix_s) == (NOW_S - 86_400.0, NOW_S)
     assert life.ends_unix_s == valid_until_unix_s(pem) == NOW_S + 3_600.0
     other = Authority.new(NOW_S)
@@ -65,7 +65,7 @@ def test_any_authority_is_read_as_the_library_reads_it(
         ]
     )
     pem, parsed = made(name, begins, ends)
-    life = life_of(b"a text before\n" + pem.replace(b"\n", b"\r\n"))
+    life = validity_of(b"a text before\n" + pem.replace(b"\n", b"\r\n"))
     assert life.begins_unix_s == life.made_unix_s == parsed.not_valid_before_utc.timestamp()
     assert life.ends_unix_s == parsed.not_valid_after_utc.timestamp()
     assert signer_id(pem) == "Z" * 64
@@ -81,10 +81,10 @@ def test_damaged_certificates_are_refused_or_read() -> None:
         pem = b"-----BEGIN CERTIFICATE-----\n%s-----END CERTIFICATE-----\n" % base64.encodebytes(
             damaged
         )
-        for read in (life_of, signer_id, authority_ids):
+        for read in (validity_of, signer_id, authority_ids):
             with contextlib.suppress(InvalidRequest):
                 read(pem)
     for pem in (b"", b"-----BEGIN CERTIFICATE-----\n", CLUSTER.pem[:-40]):
-        for read in (life_of, signer_id, authority_ids):
+        for read in (validity_of, signer_id, authority_ids):
             with pytest.raises(InvalidRequest):
                 read(pem)

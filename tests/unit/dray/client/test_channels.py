@@ -7,7 +7,7 @@ import pytest
 from grpc.aio import AioRpcError, Metadata
 
 from dray.addresses import HostPort
-from dray.client.channels import ClientLimits, dray_error
+from dray.client.channels import ClientLimits, to_dray_error
 from dray.convert import ERROR_DETAIL_KEY, error_to_proto
 from dray.errors import (
     DeadlineExceeded,
@@ -42,7 +42,7 @@ def test_what_grpc_itself_says_names_the_scheduler(
     code: grpc.StatusCode, kind: type[DrayError], retryable: bool
 ) -> None:
     """Failures without a detail are of the right kind; those of one scheduler name it."""
-    error = dray_error(failure(code, "went wrong"), HOST)
+    error = to_dray_error(failure(code, "went wrong"), HOST)
     assert isinstance(error, kind)
     assert error.retryable is retryable
     if code is not grpc.StatusCode.RESOURCE_EXHAUSTED:
@@ -53,7 +53,7 @@ def test_what_a_scheduler_says_is_told_as_it_is() -> None:
     """A refusal with a detail is the error that the scheduler raised, with all it knows."""
     meant = RevisionConflict("it has changed", hint="read it again", context={"revision": "7"})
     detail = error_to_proto(meant).SerializeToString()
-    error = dray_error(failure(grpc.StatusCode.ABORTED, "it has changed", detail), HOST)
+    error = to_dray_error(failure(grpc.StatusCode.ABORTED, "it has changed", detail), HOST)
     assert isinstance(error, RevisionConflict)
     assert (error.code, error.hint, error.context["revision"]) == (
         ErrorCode.ABORTED,

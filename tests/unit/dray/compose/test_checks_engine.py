@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dray.compose.checks.engine import only_one
+from dray.compose.checks.engine import stop_first_reason
 from dray.model import NetworkMode
 from tests.compose_cases.files import MemoryFiles
 from tests.compose_views import a_config, project_of
@@ -155,8 +155,8 @@ def test_what_two_tasks_cannot_have_at_once(service: dict[str, Any], text: str) 
     deploy = {"update_config": {"order": "start-first"}, "rollback_config": {"parallelism": 1}}
     found = project_of(a_config({**service, "deploy": deploy}))
     spec = found.project.services[0]
-    assert (text in only_one(spec)) if text else only_one(spec) == ""
-    places = [each.path for each in found.ignored if only_one(spec) in each.message]
+    assert (text in stop_first_reason(spec)) if text else stop_first_reason(spec) == ""
+    places = [each.path for each in found.ignored if stop_first_reason(spec) in each.message]
     assert places == (["services.web.deploy.update_config.order"] if text else [])
     assert spec.task.network_mode in (NetworkMode.CLUSTER, NetworkMode.HOST)
 

@@ -11,7 +11,7 @@ import pytest
 from dray.cli.app import main
 from dray.compose.schema.json_schema import DIALECT, compose_schema
 from dray.compose.schema.keys import key_paths
-from dray.compose.schema.xdray_keys import PROJECT_WORDS, SERVICE_WORDS
+from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS
 from dray.compose.treatment.lookup import AVAILABLE, Executor
 from tests.json_schema import violations
 
@@ -93,8 +93,8 @@ def _described(schema: Any, path: str = "") -> dict[str, str]:
 def test_every_key_is_there_and_described() -> None:
     """The schema has every key of Compose and every word of x-dray, with its treatment."""
     found = _described(SCHEMA)
-    words = {f"x-dray.{word.name}" for word in PROJECT_WORDS}
-    words |= {f"services.*.x-dray.{word.name}" for word in SERVICE_WORDS}
+    words = {f"x-dray.{word.name}" for word in PROJECT_KEYS}
+    words |= {f"services.*.x-dray.{word.name}" for word in SERVICE_KEYS}
     assert {path for path, _ in key_paths()} | words <= set(found)
     assert [path for path, text in found.items() if not text] == []
 

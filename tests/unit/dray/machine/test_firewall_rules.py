@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.machine.core.firewall_rules import closed_ports, closing_chains, open_ports
+from dray.machine.core.firewall_rules import closed_ports, default_drop_chains, open_ports_command
 
 ALL = ("7400/tcp", "7401/tcp", "7401/udp")
 RULESET = """table ip filter {
@@ -32,8 +32,8 @@ table inet office {
 
 def test_chains_that_close() -> None:
     """Those whose policy is to drop, but iptables' own, in which accepts of others count."""
-    assert closing_chains(RULESET, "input") == ("inet filter input",)
-    assert closing_chains(RULESET, "forward") == ("inet office way",)
+    assert default_drop_chains(RULESET, "input") == ("inet filter input",)
+    assert default_drop_chains(RULESET, "forward") == ("inet office way",)
 
 
 @pytest.mark.parametrize(
@@ -48,13 +48,13 @@ def test_chains_that_close() -> None:
 )
 def test_commands_that_open_ports(tools: tuple[str, ...], said: str) -> None:
     """Those of the tool that is in use; of both while nobody knows."""
-    assert open_ports(("1/tcp", "2/udp"), tools) == said
-    assert said in open_ports(("1/tcp", "2/udp"))
+    assert open_ports_command(("1/tcp", "2/udp"), tools) == said
+    assert said in open_ports_command(("1/tcp", "2/udp"))
 
 
 def test_several_ports_of_one_protocol() -> None:
     """One rule of ufw opens them all."""
-    said = open_ports(("7400/tcp", "7401/udp", "7401/tcp"), ("ufw",))
+    said = open_ports_command(("7400/tcp", "7401/udp", "7401/tcp"), ("ufw",))
     assert said == "ufw allow 7400,7401/tcp && ufw allow 7401/udp"
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.machine.restart_settings import is_forwarding_kept, restart_problems
+from dray.machine.restart_settings import is_forwarding_persistent, restart_problems
 
 NFTABLES = {"LiveRestoreEnabled": True, "FirewallBackend": {"Driver": "nftables"}}
 
@@ -54,4 +54,4 @@ def test_how_containers_are_kept() -> None:
 def test_files_that_are_read_at_boot(tmp_path: Path, text: str, is_kept: bool) -> None:
     """In both ways of writing a name, and not what is commented out."""
     (tmp_path / "10-office.conf").write_text(text)
-    assert is_forwarding_kept([str(tmp_path)], Path("/nowhere")) is is_kept
+    assert is_forwarding_persistent([str(tmp_path)], Path("/nowhere")) is is_kept

@@ -8,7 +8,7 @@ import pytest
 
 from dray.templates.execute import LENGTH_MAX
 from dray.templates.functions import Group
-from dray.templates.swarm import Mistake, fill
+from dray.templates.swarm import TemplateProblem, fill
 
 GIVEN: Final = Group(
     Node=Group(Hostname="n1", Platform=Group(OS="linux")),
@@ -116,18 +116,18 @@ def test_a_template_is_filled_in_as_go_does_it(text: str) -> None:
 def test_what_is_wrong_is_named(text: str, check_text) -> None:
     """The message begins with the action, and says what to write if that is known."""
     found = fill(text, GIVEN)
-    assert isinstance(found, Mistake)
+    assert isinstance(found, TemplateProblem)
     check_text(str(found))
 
 
 def test_functions_can_be_added_for_one_template() -> None:
     """They are known nowhere else."""
     assert fill('{{env "A"}}', GIVEN, {"env": lambda name: f"<{name}>"}) == "<A>"
-    assert isinstance(fill('{{env "A"}}', GIVEN), Mistake)
+    assert isinstance(fill('{{env "A"}}', GIVEN), TemplateProblem)
 
 
 def test_a_result_has_a_bound() -> None:
     """As long as it may be is not too long."""
     text = "{{/**/}}" + "x" * LENGTH_MAX
     assert fill(text, GIVEN) == "x" * LENGTH_MAX
-    assert isinstance(fill(f"{text}x", GIVEN), Mistake)
+    assert isinstance(fill(f"{text}x", GIVEN), TemplateProblem)

@@ -22,17 +22,17 @@ from dray.model import (
 )
 from dray.templates.swarm import (
     NO_STACK,
-    Mistake,
-    Mistakes,
     Placeholders,
-    Reach,
-    could_be,
+    TemplateProblem,
+    TemplateProblems,
+    ValueScope,
+    could_expand_to,
     fill,
     fill_container,
     fill_content,
     fill_volume,
     is_template,
-    reach,
+    value_scope,
 )
 
 VALUES: Final = Placeholders(
@@ -98,7 +98,7 @@ def test_host_name_variables_and_mounts_are_filled_in() -> None:
             Mount(MountKind.VOLUME, "data", "/b"),
         ),
     )
-    mistakes: Mistakes = {}
+    mistakes: TemplateProblems = {}
     filled = fill_container(container, VALUES, mistakes)
     assert not mistakes
     assert filled == replace(
@@ -130,7 +130,7 @@ def test_a_variable_for_another_program_stays_as_it_is(text: str) -> None:
     container = ContainerSpec(IMAGE, environment=(EnvVar("TEMPLATE", text),))
     assert not is_template(container, ())
     container = replace(container, placeholders=True)  # of another variable
-    mistakes: Mistakes = {}
+    mistakes: TemplateProblems = {}
     assert fill_container(container, VALUES, mistakes) == container
     assert not mistakes
 
@@ -144,7 +144,7 @@ def test_every_mistake_of_a_container_is_told_with_its_place() -> None:
         environment=(EnvVar("A", "{{.Task.Nme}}"), EnvVar("B", "{{.Task.Slot}}")),
         mounts=(Mount(MountKind.BIND, "/{{.Foo}}", "/{{"),),
     )
-    mistakes: Mistakes = {}
+    mistakes: TemplateProblems = {}
     filled = fill_container(container, VALUES, mistakes)
     assert [*mistakes] == [
         ("hostname",),
@@ -160,7 +160,7 @@ def test_a_host_name_has_at_most_64_bytes(length: int, is_right: bool) -> None:
     """The kernel takes no more; the text with its placeholders may be longer."""
     hostname = "{{/* of the task in */}}{{.Node.Hostname}}" + "x" * length
     container = ContainerSpec(IMAGE, hostname=hostname, placeholders=True)
-    mistakes: Mistakes = {}
+    mistakes: TemplateProblems = {}
     fill_container(container, VALUES, mistakes)
     assert [*mistakes] == ([] if is_right else [("hostname",)])
 
@@ -173,7 +173,7 @@ def test_a_volume_gets_its_name_options_and_labels() -> None:
         driver_opts=(("device", ":/{{.Service.Name}}"),),
         labels=(("node", "{{.Node.Hostname}}"),),
     )
-    mistakes: Mistakes = {}
+    mistakes: TemplateProblems = {}
     assert fill_volume(volume, VALUES, mistakes) == VolumeSpec(
         "data", "data-2", driver_opts=(("device", ":/shop_web"),), labels=(("node", "n1"),)
     )
@@ -185,20 +185,20 @@ def test_a_volume_gets_its_name_options_and_labels() -> None:
 @pytest.mark.parametrize(
     ("name", "expected"),
     [
-        ("data", Reach.SERVICE),
-        ("{{.Service.Name}}-data", Reach.SERVICE),
-        ("data-{{.Task.Slot}}", Reach.SLOT),
-        ('{{if eq $.Task.Slot "1"}}a{{else}}b{{end}}', Reach.SLOT),
-        ("data-{{.Node.Hostname}}-{{.Task.Slot}}", Reach.TASK),
-        ("data-{{.Task.Name}}", Reach.TASK),
-        ("{{with .Task}}{{.ID}}{{end}}", Reach.TASK),
-        ("{{with $}}{{.Task.ID}}{{end}}", Reach.TASK),
-        ("{{", Reach.TASK),
+        ("data", ValueScope.SERVICE),
+        ("{{.Service.Name}}-data", ValueScope.SERVICE),
+        ("data-{{.Task.Slot}}", ValueScope.SLOT),
+        ('{{if eq $.Task.Slot "1"}}a{{else}}b{{end}}', ValueScope.SLOT),
+        ("data-{{.Node.Hostname}}-{{.Task.Slot}}", ValueScope.TASK),
+        ("data-{{.Task.Name}}", ValueScope.TASK),
+        ("{{with .Task}}{{.ID}}{{end}}", ValueScope.TASK),
+        ("{{with $}}{{.Task.ID}}{{end}}", ValueScope.TASK),
+        ("{{", ValueScope.TASK),
     ],
 )
-def test_who_has_the_same_name_is_read_off_the_template(name: str, expected: Reach) -> None:
+def test_who_has_the_same_name_is_read_off_the_template(name: str, expected: ValueScope) -> None:
     """It decides whether data in a volume of that name belongs to a service, a slot or a task."""
-    assert reach(name) is expected
+    assert value_scope(name) is expected
 
 
 @pytest.mark.parametrize(
@@ -219,7 +219,7 @@ def test_volumes_are_known_again_by_their_template(
     template: str, name: str, expected: bool
 ) -> None:
     """`dray down --volumes` removes them, and none that only looks a little like them."""
-    assert could_be(template, name) is expected
+    assert could_expand_to(template, name) is expected
 
 
 def test_a_service_without_placeholders_is_known() -> None:
@@ -234,7 +234,7 @@ def test_a_service_without_placeholders_is_known() -> None:
 # ---- configs and secrets -------------------------------------------------------------------------
 
 
-def content(template: bytes) -> bytes | Mistake:
+def content(template: bytes) -> bytes | TemplateProblem:
     """Return what a config becomes for a service with a config, two secrets and a variable."""
     container = ContainerSpec(
         IMAGE,
@@ -269,5 +269,5 @@ def test_a_content_has_variables_secrets_and_configs(template: bytes, expected: 
 def test_what_a_content_cannot_have_is_told(template: bytes, check_text) -> None:
     """With the line."""
     found = content(template)
-    assert isinstance(found, Mistake)
+    assert isinstance(found, TemplateProblem)
     check_text(str(found))

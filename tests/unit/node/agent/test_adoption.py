@@ -8,7 +8,7 @@ import pytest
 
 from dray.model import AttemptState, Health, RestartPolicy, SlotKey
 from dray.names import ClusterId, TaskId
-from dray.node.agent.core.adoption import adopted, newest_containers
+from dray.node.agent.core.adoption import adopt_task, newest_containers
 from dray.node.agent.core.task import CommandKind, Now, TaskRules, TaskState, command
 from dray.node.runtime.interface import Container, ContainerIdentity, ContainerState
 
@@ -38,7 +38,7 @@ def adopt(
     state: TaskState | None, container: Container | None, *, is_reboot: bool = False
 ) -> TaskState | None:
     """Adopt a task at the usual time."""
-    return adopted(state, container, RULES, NOW, is_reboot=is_reboot)
+    return adopt_task(state, container, RULES, NOW, is_reboot=is_reboot)
 
 
 @pytest.mark.parametrize(

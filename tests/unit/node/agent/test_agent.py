@@ -38,10 +38,10 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.node.agent.agent import END_TOLD_S
-from dray.node.agent.core.assignment import Refusing
+from dray.node.agent.core.assignment import RejectionKind
 from dray.node.agent.core.container_request import registry_of
 from dray.node.agent.tasks.contents import Content
-from dray.node.agent.tasks.task_steps import LAST_LINES, LAST_OUTPUT_TIMEOUT_S
+from dray.node.agent.tasks.task_steps import LAST_OUTPUT_TIMEOUT_S, LOG_TAIL_LINES
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import Call, FakeEngine, FakeProgram
 from dray.node.runtime.interface import (
@@ -294,7 +294,7 @@ async def test_what_fails_is_told_with_its_last_words(
         (container,) = rig.engine.containers
         for line in (
             b"begins",
-            *[b"works"] * LAST_LINES,
+            *[b"works"] * LOG_TAIL_LINES,
             b"no \x1b[31msuch\x1b[0m table: users\xff",
         ):
             rig.engine.write_log(container, LogStream.STDERR, line)
@@ -719,7 +719,7 @@ async def test_a_revision_is_kept_for_as_long_as_the_stream_lasts(rig: FakeRig) 
         agent.new_stream()
         refused = await agent.take(dataclasses.replace(bare, mod_revision=StoreRevision(60)), [])
         assert refused is not None
-        assert refused.kind is Refusing.SPEC_MISSING
+        assert refused.kind is RejectionKind.SPEC_MISSING
 
 
 async def test_an_end_that_the_engine_has_not_told_is_published_at_once(rig: FakeRig) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from dray.model import AttemptState, Mount, MountKind, ProjectParts, SlotKey, VolumeOptions
 from dray.node.agent.core.anonymous_volumes import anonymous_targets
-from dray.node.agent.core.container_request import Work, container_request
+from dray.node.agent.core.container_request import AttemptSpec, container_request
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine, FakeProgram
 from dray.node.runtime.interface import ContainerNetwork
@@ -128,7 +128,7 @@ async def test_jobs_and_standalone_services_leave_no_volumes(node, project, is_j
 
 async def test_the_volumes_of_an_earlier_release_are_adopted(node):
     """Docker created them, without labels; the container is not replaced."""
-    work = Work(CLUSTER, "n1", a_task(), an_entry(), ProjectParts("shop"), 1)
+    work = AttemptSpec(CLUSTER, "n1", a_task(), an_entry(), ProjectParts("shop"), 1)
     old = node.engine.create(container_request(work, ContainerNetwork(), mounts=(), shared={}))
     node.engine.start(old)
     (volume,) = old.volumes

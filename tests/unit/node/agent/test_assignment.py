@@ -29,13 +29,13 @@ from dray.names import ClusterId, NodeId, TaskId
 from dray.node.agent.core.assignment import (
     TASKS_MAX,
     AssignedTasks,
-    Held,
-    NotAccepted,
-    Refusing,
+    AssignmentContext,
+    RejectedAssignment,
+    RejectionKind,
     accept,
-    change_to,
-    unmet,
-    without_earlier_jobs,
+    diff_assignment,
+    drop_unrelated_jobs,
+    find_unmet_dependency,
 )
 from dray.node.agent.core.task import TaskState
 
@@ -67,9 +67,9 @@ def an_assignment(
     return Assignment(CLUSTER, NODE, epoch, StoreRevision(mod_revision), tasks, specs)
 
 
-def held(assigned: AssignedTasks | None = None, **changes: object) -> Held:
+def held(assigned: AssignedTasks | None = None, **changes: object) -> AssignmentContext:
     """Return what the node holds."""
-    return dataclasses.replace(Held(CLUSTER, NODE, assigned), **changes)  # type: ignore[arg-type]
+    return dataclasses.replace(AssignmentContext(CLUSTER, NODE, assigned), **changes)  # type: ignore[arg-type]
 
 
 def assigned_tasks(*tasks: TaskAssignment, **changes: object) -> AssignedTasks:
@@ -98,18 +98,21 @@ def test_the_first_assignment_is_taken_with_its_parts() -> None:
 @pytest.mark.parametrize(
     ("assignment", "kind"),
     [
-        (dataclasses.replace(an_assignment(), cluster_id=ClusterId("x")), Refusing.WRONG_CLUSTER),
-        (dataclasses.replace(an_assignment(), node_id=NodeId("x")), Refusing.WRONG_NODE),
-        (an_assignment(mod_revision=99), Refusing.OLD),
-        (an_assignment(mod_revision=200, epoch=Epoch(1, 49)), Refusing.OLD),
-        (an_assignment(*map(a_task, range(1, TASKS_MAX + 2))), Refusing.TOO_LARGE),
-        (an_assignment(a_task(1, revision=2)), Refusing.SPEC_MISSING),
+        (
+            dataclasses.replace(an_assignment(), cluster_id=ClusterId("x")),
+            RejectionKind.WRONG_CLUSTER,
+        ),
+        (dataclasses.replace(an_assignment(), node_id=NodeId("x")), RejectionKind.WRONG_NODE),
+        (an_assignment(mod_revision=99), RejectionKind.OLD),
+        (an_assignment(mod_revision=200, epoch=Epoch(1, 49)), RejectionKind.OLD),
+        (an_assignment(*map(a_task, range(1, TASKS_MAX + 2))), RejectionKind.TOO_LARGE),
+        (an_assignment(a_task(1, revision=2)), RejectionKind.SPEC_MISSING),
     ],
 )
-def test_what_is_refused_says_why(assignment: Assignment, kind: Refusing) -> None:
+def test_what_is_refused_says_why(assignment: Assignment, kind: RejectionKind) -> None:
     """A refusal names the reason; the assignment that stands is not touched."""
     answer = accept(held(assigned_tasks()), assignment, [])
-    assert isinstance(answer, NotAccepted)
+    assert isinstance(answer, RejectedAssignment)
     assert answer.kind is kind
     assert answer.reason
 
@@ -131,7 +134,7 @@ def test_the_same_again_and_all_that_is_newer_is_taken(newer: Assignment) -> Non
 def test_specs_come_from_the_stream_and_from_the_share_before() -> None:
     """The leader sends a revision once a stream; the node keeps it as long as a task needs it."""
     bare = an_assignment(a_task(1), mod_revision=101, specs=())
-    assert isinstance(accept(held(), bare, []), NotAccepted)
+    assert isinstance(accept(held(), bare, []), RejectedAssignment)
     assert isinstance(accept(held(specs=(ENTRY,)), bare, []), AssignedTasks)
     taken = accept(held(assigned_tasks(a_task(1))), bare, [])
     assert isinstance(taken, AssignedTasks)
@@ -151,7 +154,7 @@ def test_a_share_starts_keeps_stops_and_forgets() -> None:
         task_id(3): a_state(3),
         task_id(4): a_state(4, AttemptState.STOPPED),
     }
-    change = change_to(assigned, before, known, ())
+    change = diff_assignment(assigned, before, known, ())
     assert change.keep == (task_id(1),)
     assert change.stop == (task_id(2), task_id(3))
     assert change.forget == (task_id(4),)
@@ -161,7 +164,9 @@ def test_a_share_starts_keeps_stops_and_forgets() -> None:
 
 def test_an_empty_share_stops_everything() -> None:
     """Present and empty means stop; only an absent one means unknown."""
-    change = change_to(assigned_tasks(), assigned_tasks(a_task(1)), {task_id(1): a_state(1)}, ())
+    change = diff_assignment(
+        assigned_tasks(), assigned_tasks(a_task(1)), {task_id(1): a_state(1)}, ()
+    )
     assert change.stop == (task_id(1),)
 
 
@@ -169,18 +174,18 @@ def test_what_a_restore_lost_is_an_orphan_until_it_is_listed_again() -> None:
     """A task of an older generation that is not listed is kept, also by later shares."""
     known = {task_id(1): a_state(1), task_id(2): a_state(2)}
     restored = assigned_tasks(a_task(2), epoch=Epoch(2, 5), mod_revision=7)
-    change = change_to(restored, assigned_tasks(a_task(1), a_task(2)), known, ())
+    change = diff_assignment(restored, assigned_tasks(a_task(1), a_task(2)), known, ())
     assert (change.orphans, change.keep, change.stop) == ((task_id(1),), (task_id(2),), ())
     later = assigned_tasks(epoch=Epoch(2, 5), mod_revision=8)
-    change = change_to(later, restored, known, change.orphans)
+    change = diff_assignment(later, restored, known, change.orphans)
     assert (change.orphans, change.stop) == ((task_id(1),), (task_id(2),))
     back = assigned_tasks(a_task(1), epoch=Epoch(2, 5), mod_revision=9)
-    assert change_to(back, later, known, (task_id(1),)).keep == (task_id(1),)
+    assert diff_assignment(back, later, known, (task_id(1),)).keep == (task_id(1),)
 
 
 def test_what_a_node_without_a_share_runs_is_an_orphan() -> None:
     """A node that lost its files does not stop what it cannot explain."""
-    change = change_to(assigned_tasks(), None, {task_id(1): a_state(1)}, ())
+    change = diff_assignment(assigned_tasks(), None, {task_id(1): a_state(1)}, ())
     assert change.orphans == (task_id(1),)
 
 
@@ -202,10 +207,10 @@ def test_a_task_waits_for_what_it_depends_on_here(
 ) -> None:
     """The condition is about the other service's tasks on this node."""
     local = {ServiceKey("shop", "db"): [a_state(1, state, health=health)]}
-    reason = unmet([Dependency("db", condition)], "shop", local)
+    reason = find_unmet_dependency([Dependency("db", condition)], "shop", local)
     assert (reason == "") is is_met
     assert is_met or "waits for db" in reason
-    assert unmet([Dependency("db", condition)], "other", local) == ""
+    assert find_unmet_dependency([Dependency("db", condition)], "other", local) == ""
 
 
 @pytest.mark.parametrize(
@@ -222,18 +227,22 @@ def test_the_migration_of_a_later_update_holds_up_no_start(attempt, job_state, w
     job, db = Dependency("migrate", DependencyCondition.COMPLETED), Dependency("db")
     task = a_state(1, AttemptState.PENDING, attempt=attempt)
     local = {ServiceKey("shop", "migrate"): [a_state(2, job_state)]}
-    assert without_earlier_jobs([db, job], task, local) == ([db, job] if waits else [db])
+    assert drop_unrelated_jobs([db, job], task, local) == ([db, job] if waits else [db])
 
 
 def test_what_sleeps_is_not_waited_for() -> None:
     """Whoever connects to it wakes it."""
     asleep = a_state(1, AttemptState.COMPLETED, next_attempt_unix_s=ASLEEP_UNTIL_UNIX_S)
     local = {ServiceKey("shop", "db"): [asleep]}
-    assert unmet([Dependency("db", DependencyCondition.HEALTHY)], "shop", local) == ""
+    assert (
+        find_unmet_dependency([Dependency("db", DependencyCondition.HEALTHY)], "shop", local) == ""
+    )
 
 
 def test_services_without_a_task_here_are_not_waited_for() -> None:
     """Also those whose tasks are ending: the order across nodes is the leader's."""
     ending = [a_state(1, AttemptState.STOPPING, is_wanted=False)]
-    assert unmet([Dependency("db")], "shop", {}) == ""
-    assert unmet([Dependency("db")], "shop", {ServiceKey("shop", "db"): ending}) == ""
+    assert find_unmet_dependency([Dependency("db")], "shop", {}) == ""
+    assert (
+        find_unmet_dependency([Dependency("db")], "shop", {ServiceKey("shop", "db"): ending}) == ""
+    )

@@ -35,16 +35,16 @@ from dray.model import (
 )
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.container_request import (
-    Work,
+    AttemptSpec,
     container_name,
     container_request,
     device_requests,
     file_requests,
-    own_network,
+    non_cluster_network,
     registry_of,
     services_shared_with,
 )
-from dray.node.agent.core.publication import askers, service_facts
+from dray.node.agent.core.publication import list_dns_clients, service_facts
 from dray.node.agent.core.task import TaskState
 from dray.node.core.volumes import removable_volumes, volume_plan
 from dray.node.runtime.interface import ContainerNetwork, Refused, Volume
@@ -53,9 +53,11 @@ from tests.node_agent import CLUSTER, NODE, a_task, an_entry, task_id
 DB = ServiceKey("shop", "db")
 
 
-def a_work(entry: TaskSpecEntry | None = None, *, parts: ProjectParts | None = None) -> Work:
+def a_work(entry: TaskSpecEntry | None = None, *, parts: ProjectParts | None = None) -> AttemptSpec:
     """Return the second attempt of a task."""
-    return Work(CLUSTER, "n1", a_task(3), entry or an_entry(), parts or ProjectParts("shop"), 2)
+    return AttemptSpec(
+        CLUSTER, "n1", a_task(3), entry or an_entry(), parts or ProjectParts("shop"), 2
+    )
 
 
 def test_a_container_is_named_after_its_attempt() -> None:
@@ -127,7 +129,7 @@ def test_what_others_lend_is_named_by_their_container() -> None:
     entry = an_entry(network_mode=NetworkMode.SERVICE, network_mode_target="db", security=security)
     work = a_work(entry)
     assert services_shared_with(work) == (DB,)
-    network = own_network(work, {DB: "c7"})
+    network = non_cluster_network(work, {DB: "c7"})
     assert network == ContainerNetwork("container:c7")
     request = container_request(work, network, mounts=(), shared={DB: "c7"})
     assert request.spec.security.pid_mode == "container:c7"
@@ -140,7 +142,7 @@ def test_what_others_lend_is_named_by_their_container() -> None:
 )
 def test_only_the_clusters_networks_need_addresses(mode: NetworkMode, name: str) -> None:
     """The machine's own stack and none at all are Docker's words."""
-    network = own_network(a_work(an_entry(network_mode=mode)), {})
+    network = non_cluster_network(a_work(an_entry(network_mode=mode)), {})
     assert (network.name if network is not None else "") == name
 
 
@@ -239,7 +241,7 @@ def test_a_running_task_is_published_with_all_that_others_need() -> None:
         EndpointPort(9000, "udp"),
         EndpointPort(9001, "udp"),
     )
-    known = askers(assigned, states)
+    known = list_dns_clients(assigned, states)
     assert known.keys() == {"10.192.0.2", "10.192.0.3"}
     assert known["10.192.0.2"].links == (("database", DB),)
     assert known["10.192.0.2"].has_servers

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from dray.node.agent.tasks.contents import credentials_in
+from dray.node.agent.tasks.contents import parse_credentials
 from dray.node.runtime.interface import Refused, RegistryCredentials
 
 
@@ -22,7 +22,7 @@ from dray.node.runtime.interface import Refused, RegistryCredentials
 )
 def test_an_entry_is_read(entry: dict[str, str], expected: RegistryCredentials) -> None:
     """`az acr login` leaves a name without a password, and a token."""
-    found = credentials_in(json.dumps(entry).encode(), "registry.example")
+    found = parse_credentials(json.dumps(entry).encode(), "registry.example")
     assert found == expected
     assert "t'" not in repr(found)
 
@@ -30,6 +30,6 @@ def test_an_entry_is_read(entry: dict[str, str], expected: RegistryCredentials) 
 @pytest.mark.parametrize("content", [b"{", b"{}", b"[]", b'{"auth": "%"}'])
 def test_what_is_no_entry_is_refused(content: bytes) -> None:
     """The message names the registry."""
-    found = credentials_in(content, "registry.example")
+    found = parse_credentials(content, "registry.example")
     assert isinstance(found, Refused)
     assert "registry.example" in found.message

@@ -26,7 +26,7 @@ from dray.names import id_text
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.task import StopCause, TaskState
 from dray.node.agent.disk.atomic_files import read_file, write_file
-from dray.node.agent.disk.data_folder import Disk
+from dray.node.agent.disk.data_directory import Disk
 from dray.node.agent.disk.disk_format import (
     NodeConfig,
     pack_assignment,

@@ -8,7 +8,7 @@ import json
 import pytest
 
 from dray.errors import DrayError, FailedPrecondition, NotFound, PermissionDenied, Unavailable
-from dray.node.agent.session.image_fetch import fetched
+from dray.node.agent.session.image_fetch import prefetch_image
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import Call, FakeEngine
 from dray.node.runtime.interface import Pulled, PullProgress, Refusal, Refused, RegistryCredentials
@@ -28,10 +28,10 @@ async def test_only_what_is_missing_is_fetched() -> None:
     """Who asks is told of progress exactly when there is some."""
     engine = an_engine()
     runtime = FakeRuntime(engine)
-    assert [each async for each in fetched(runtime, ImageFetch("web:1"))] == []
-    assert len([each async for each in fetched(runtime, NEW)]) == 1
+    assert [each async for each in prefetch_image(runtime, ImageFetch("web:1"))] == []
+    assert len([each async for each in prefetch_image(runtime, NEW)]) == 1
     assert "web:2" in engine.images
-    assert [each async for each in fetched(runtime, NEW)] == []
+    assert [each async for each in prefetch_image(runtime, NEW)] == []
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,7 @@ async def test_what_the_node_has_not_got_names_the_image(
     engine = an_engine()
     engine.refuse(Call.PULL, refused)
     with pytest.raises(error, match=refused.message) as caught:
-        _ = [each async for each in fetched(FakeRuntime(engine), NEW)]
+        _ = [each async for each in prefetch_image(FakeRuntime(engine), NEW)]
     assert ("image" in caught.value.context) is is_named
 
 
@@ -78,11 +78,11 @@ async def test_who_asks_no_longer_ends_the_pull() -> None:
     """Credentials are those of Docker's file; malformed ones are refused unsaid."""
     runtime = Slow(an_engine())
     auth = json.dumps({"username": "me", "password": "x"}).encode()
-    progress = fetched(runtime, ImageFetch("web:2", auth=auth))
+    progress = prefetch_image(runtime, ImageFetch("web:2", auth=auth))
     await anext(progress)
     assert runtime.notes == [RegistryCredentials("me", "x")]
     await progress.aclose()
     assert runtime.notes[1:] == ["given up"]
     with pytest.raises(PermissionDenied) as caught:
-        await anext(fetched(runtime, ImageFetch("web:2", auth=b"secret")))
+        await anext(prefetch_image(runtime, ImageFetch("web:2", auth=b"secret")))
     assert "secret" not in str(caught.value)

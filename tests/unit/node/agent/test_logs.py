@@ -14,8 +14,8 @@ import pytest
 from dray.clock import SystemClock
 from dray.errors import Unavailable
 from dray.model import AttemptState, RestartPolicy, SlotKey
-from dray.node.agent.disk import outputs
-from dray.node.agent.disk.outputs import KEPT_BYTES_MAX, KEPT_OF_JOB_MAX
+from dray.node.agent.disk import job_logs
+from dray.node.agent.disk.job_logs import KEPT_BYTES_MAX, LOGS_PER_JOB_MAX
 from dray.node.agent.logs import QUEUE_LINES_MAX, LogReader
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine
@@ -284,11 +284,11 @@ async def test_only_the_last_outputs_of_a_job_are_kept(rig: Talking) -> None:
         await rig.assign(a_task(1))
         container_id = (await rig.reached(S.RUNNING)).container_id
         rig.say(container_id, *(b"%d" % number + b" " * 60_000 for number in range(40)))
-        for number in range(KEPT_OF_JOB_MAX + 2):
+        for number in range(LOGS_PER_JOB_MAX + 2):
             slot = SlotKey("shop", f"backup-run-{number + 1}", 1)
             await agent.outputs.keep(slot, task_id(number), 1, container_id)
         found = await agent.outputs.found()
-        assert len(found) == KEPT_OF_JOB_MAX
+        assert len(found) == LOGS_PER_JOB_MAX
         assert all(each.size_bytes <= KEPT_BYTES_MAX for each in found)
         lines = [line async for line in agent.outputs.logs(found[0], ContainerLogs())]
         assert lines[-1].data.startswith(b"39 ")
@@ -296,7 +296,7 @@ async def test_only_the_last_outputs_of_a_job_are_kept(rig: Talking) -> None:
 
 async def test_outputs_hold_nothing_up(rig: Talking, monkeypatch: pytest.MonkeyPatch) -> None:
     """A container goes although its output cannot be read; small outputs have a limit, too."""
-    monkeypatch.setattr(outputs, "ALL_MAX", 3)
+    monkeypatch.setattr(job_logs, "TOTAL_LOGS_MAX", 3)
     async with rig.daemon() as agent:
         await rig.assign(a_task(1))
         container_id = (await rig.reached(S.RUNNING)).container_id
@@ -324,7 +324,7 @@ async def test_many_lines_of_a_job_are_kept(rig: Talking, count: int) -> None:
         await agent.outputs.keep(SlotKey("shop", "seq-run-1", 1), task_id(9), 1, container_id)
         (kept,) = await agent.outputs.found()
         lines = [line.data async for line in agent.outputs.logs(kept, ContainerLogs())]
-        first = b"0" if count <= outputs.LINES_MAX else outputs.TRUNCATED
+        first = b"0" if count <= job_logs.LINES_MAX else job_logs.TRUNCATED
         assert lines == [first, *(b"%d" % number for number in range(1, count))]
 
 

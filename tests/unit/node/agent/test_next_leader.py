@@ -12,7 +12,7 @@ import pytest
 from dray.addresses import HostPort
 from dray.clock import ManualClock
 from dray.model import Member, MemberState, ReachKind, WitnessEvidence
-from dray.node.agent.session.next_leader import is_silent, next_leader
+from dray.node.agent.session.next_leader import is_host_silent, next_leader
 from dray.node.agent.standalone import EmptyView, NoDiscovery
 from tests.builders import node_id
 
@@ -125,14 +125,14 @@ def test_own_probes_count_before_what_others_say(
     peers = Peers()
     peers.found = {} if found is None else {1: found}
     peers.heard = {} if heard is None else {1: heard}
-    assert is_silent(peers, LEADER.host) is silent
+    assert is_host_silent(peers, LEADER.host) is silent
     peers.is_cut_off = True
-    assert is_silent(peers, LEADER.host) is (silent and found is None)
+    assert is_host_silent(peers, LEADER.host) is (silent and found is None)
 
 
 def test_who_has_answered_since_is_not_silent() -> None:
     """This node's own finding is as old as its last probe of that machine."""
     peers = Peers(1)
-    assert is_silent(peers, LEADER.host)
+    assert is_host_silent(peers, LEADER.host)
     peers.is_back = True
-    assert not is_silent(peers, LEADER.host)
+    assert not is_host_silent(peers, LEADER.host)

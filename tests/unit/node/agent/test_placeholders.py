@@ -23,7 +23,7 @@ from dray.model import (
     TaskSpecEntry,
     VolumeSpec,
 )
-from dray.node.agent.core.container_request import FileRequest, Work
+from dray.node.agent.core.container_request import AttemptSpec, FileRequest
 from dray.node.agent.core.placeholders import placeholders, with_placeholders
 from dray.node.agent.tasks.contents import Content, ContentFiles, Fill
 from dray.node.core.volumes import VolumePlan, volume_plan
@@ -34,12 +34,14 @@ from dray.templates.swarm import fill_content
 from tests.node_agent import CLUSTER, IMAGE, NODE, Contents, Rig, a_task, an_entry, task_id
 
 
-def filled(entry: TaskSpecEntry, *volumes: VolumeSpec, creatable: tuple[str, ...] = ()) -> Work:
+def filled(
+    entry: TaskSpecEntry, *volumes: VolumeSpec, creatable: tuple[str, ...] = ()
+) -> AttemptSpec:
     """Return an attempt of slot 3 with its placeholders filled in."""
     parts = ProjectParts("shop", volumes=volumes, creatable_volumes=creatable)
-    work = Work(CLUSTER, "n1", a_task(3), entry, parts, 1, NODE)
+    work = AttemptSpec(CLUSTER, "n1", a_task(3), entry, parts, 1, NODE)
     found = with_placeholders(work, placeholders(work, "linux/arm64"))
-    assert isinstance(found, Work), found
+    assert isinstance(found, AttemptSpec), found
     return found
 
 

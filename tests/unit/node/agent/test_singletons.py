@@ -11,8 +11,8 @@ import pytest
 
 from dray.model import AttemptState, RestartCondition, RestartPolicy, SlotKey
 from dray.node.agent.core.grants import Grants
-from dray.node.guard import Guard, Guarded
-from dray.node.guard.process import FILE, KILL, STOP_S, end, look
+from dray.node.guard import Guard, GuardedTask
+from dray.node.guard.process import FILE, KILL, STOP_GRACE_S, end, find_due_signals
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine
 from dray.node_messages import GRANT_S, Grant, GrantClaim, GrantReply, GrantRequest
@@ -27,13 +27,13 @@ class SeenGuard:
     """Remembers what it was told last."""
 
     def __init__(self) -> None:
-        self.told: tuple[Guarded, ...] = ()
+        self.told: tuple[GuardedTask, ...] = ()
 
-    def read(self) -> tuple[Guarded, ...]:
+    def read(self) -> tuple[GuardedTask, ...]:
         """Return it."""
         return self.told
 
-    def write(self, tasks: Iterable[Guarded]) -> None:
+    def write(self, tasks: Iterable[GuardedTask]) -> None:
         """Replace it."""
         self.told = tuple(tasks)
 
@@ -95,7 +95,7 @@ async def test_what_the_guard_has_ended_starts_again(
         report = await rig.reached(S.RUNNING)
     engine.end(report.container_id, 0)
     (known,) = guard.told
-    guard.told = (Guarded(known.task_id, SLOT, 1.0, known.container_id, known.stop_signal),)
+    guard.told = (GuardedTask(known.task_id, SLOT, 1.0, known.container_id, known.stop_signal),)
     async with rig.daemon():
         await rig.assign(a_task(), entries=(ONE,))
         await rig.reached(S.PENDING, attempt=2)
@@ -149,13 +149,13 @@ def test_a_container_is_told_once_and_killed_in_time() -> None:
     told: set[str] = set()
 
     def due(now_s: float, until_s: float = 100.0) -> dict[str, int]:
-        return look({"c": (until_s, 15)}, told, now_s)[0]
+        return find_due_signals({"c": (until_s, 15)}, told, now_s)[0]
 
-    assert due(100.0 - STOP_S - 0.1) == {}
-    assert due(100.0 - STOP_S) == {"c": 15}
+    assert due(100.0 - STOP_GRACE_S - 0.1) == {}
+    assert due(100.0 - STOP_GRACE_S) == {"c": 15}
     assert due(99.9) == {}
     assert due(99.9, until_s=110.0) == {}
-    assert due(110.0 - STOP_S, until_s=110.0) == {"c": 15}
+    assert due(110.0 - STOP_GRACE_S, until_s=110.0) == {"c": 15}
     assert due(110.0, until_s=110.0) == due(500.0, until_s=110.0) == {"c": KILL}
 
 

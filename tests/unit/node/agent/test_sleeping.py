@@ -13,7 +13,7 @@ import pytest
 from dray.clock import ManualClock
 from dray.log import get_logger
 from dray.model import AttemptState
-from dray.node.agent.core.publication import is_returning
+from dray.node.agent.core.publication import is_restarting_soon
 from dray.node.agent.core.task import (
     ContainerCreated,
     ContainerStarted,
@@ -24,14 +24,19 @@ from dray.node.agent.core.task import (
     WaitOver,
     command,
 )
-from dray.node.agent.sleeping import CLOSED_LOOK_S, IDLE_S, LOOK_S, Sleeping
+from dray.node.agent.scale_to_zero import (
+    ASLEEP_POLL_INTERVAL_S,
+    IDLE_TIMEOUT_S,
+    POLL_INTERVAL_S,
+    ScaleToZero,
+)
 from dray.node.agent.standalone import PlainNetwork
 from dray.node.agent.tasks.task_table import TaskTable
 from tests.builders import a_slot, task_id
 
 S = AttemptState
 TASK, ADDRESS = task_id(1), "10.192.0.5"
-FALLS_ASLEEP_S = IDLE_S + 2 * LOOK_S
+FALLS_ASLEEP_S = IDLE_TIMEOUT_S + 2 * POLL_INTERVAL_S
 
 
 @dataclass
@@ -85,7 +90,7 @@ class World:
     @asynccontextmanager
     async def watching(self) -> AsyncIterator[None]:
         """Run the loop."""
-        sleeping = Sleeping(
+        sleeping = ScaleToZero(
             self.tasks,
             lambda _: self.may_sleep,
             lambda _: None,
@@ -108,7 +113,7 @@ class World:
         assert self.network.watched == {ADDRESS: True}
         self.tasks.apply(TASK, ContainerStopped())
         assert self.state.is_asleep
-        assert is_returning(self.state), "peers no longer lead to it"
+        assert is_restarting_soon(self.state), "peers no longer lead to it"
 
 
 async def test_it_sleeps_and_wakes() -> None:
@@ -116,21 +121,21 @@ async def test_it_sleeps_and_wakes() -> None:
     world = World()
     async with world.watching():
         await world.fall_asleep()
-        await world.clock.advance(LOOK_S)
+        await world.clock.advance(POLL_INTERVAL_S)
         assert command(world.state).until_at_s > world.clock.monotonic_s()
         world.network.come, world.network.listens = {ADDRESS}, False
-        await world.clock.advance(CLOSED_LOOK_S)
+        await world.clock.advance(ASLEEP_POLL_INTERVAL_S)
         assert command(world.state).until_at_s <= world.clock.monotonic_s()
-        assert is_returning(world.state), "peers no longer lead to it"
+        assert is_restarting_soon(world.state), "peers no longer lead to it"
         started = ContainerStarted(world.clock.unix_s())
         for event in (WaitOver(), WaitOver(), ImageReady("1"), ContainerCreated("d", ADDRESS)):
             world.tasks.apply(TASK, event)
         world.tasks.apply(TASK, started)
         assert (world.state.state, world.state.attempt) == (S.RUNNING, 2)
-        await world.clock.advance(2 * CLOSED_LOOK_S)
+        await world.clock.advance(2 * ASLEEP_POLL_INTERVAL_S)
         assert world.network.watched == {ADDRESS: True}
         world.network.listens = True
-        await world.clock.advance(CLOSED_LOOK_S)
+        await world.clock.advance(ASLEEP_POLL_INTERVAL_S)
         assert world.network.watched == {ADDRESS: False}
 
 
@@ -140,9 +145,9 @@ async def test_whoever_comes_while_it_falls_asleep_wakes_it() -> None:
     async with world.watching():
         await world.clock.advance(FALLS_ASLEEP_S)
         world.network.come = {ADDRESS}
-        await world.clock.advance(CLOSED_LOOK_S)
+        await world.clock.advance(ASLEEP_POLL_INTERVAL_S)
         world.tasks.apply(TASK, ContainerStopped())
-        await world.clock.advance(CLOSED_LOOK_S)
+        await world.clock.advance(ASLEEP_POLL_INTERVAL_S)
         assert command(world.state).until_at_s <= world.clock.monotonic_s()
 
 
@@ -153,7 +158,7 @@ async def test_a_used_container_does_not_sleep(is_open: bool) -> None:
     async with world.watching():
         world.network.open = int(is_open)
         for _ in range(4):
-            await world.clock.advance(IDLE_S / 2)
+            await world.clock.advance(IDLE_TIMEOUT_S / 2)
             world.network.come = set() if is_open else {ADDRESS}
         assert world.state.state is S.RUNNING
 
@@ -164,5 +169,5 @@ async def test_a_service_that_may_not_sleep_any_more_wakes() -> None:
     async with world.watching():
         await world.fall_asleep()
         world.may_sleep = False
-        await world.clock.advance(CLOSED_LOOK_S)
+        await world.clock.advance(ASLEEP_POLL_INTERVAL_S)
         assert not world.state.is_asleep

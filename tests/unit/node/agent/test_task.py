@@ -15,11 +15,13 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import TaskId
-from dray.node.agent.core.restarts import DELAY_MAX_S, DELAY_MIN_S, ENDS_KEPT_MAX
+from dray.node.agent.core.restarts import DELAY_MAX_S, DELAY_MIN_S, EXITS_KEPT_MAX
 from dray.node.agent.core.task import (
     PULLS_MAX,
     START_DEADLINE_S,
+    BecameIdle,
     CommandKind,
+    ConnectionArrived,
     ContainerCreated,
     ContainerEnded,
     ContainerGone,
@@ -27,13 +29,11 @@ from dray.node.agent.core.task import (
     ContainerStopped,
     DeadlinePassed,
     Event,
-    HealthSeen,
+    HealthObserved,
     HookFailed,
+    HostShuttingDown,
     ImageReady,
-    MachineStops,
-    NobodyConnects,
     Now,
-    SomebodyConnects,
     StepFailed,
     StepRefused,
     StopCause,
@@ -65,11 +65,11 @@ EVENTS: tuple[Event, ...] = (
     ContainerEnded(0),
     ContainerEnded(1),
     ContainerGone(),
-    HealthSeen(Health.HEALTHY),
-    HealthSeen(Health.UNHEALTHY),
+    HealthObserved(Health.HEALTHY),
+    HealthObserved(Health.UNHEALTHY),
     ContainerStopped(),
-    NobodyConnects(),
-    SomebodyConnects(),
+    BecameIdle(),
+    ConnectionArrived(),
     NO_IMAGE,
     NO_REGISTRY,
     AWAY,
@@ -229,7 +229,7 @@ def test_a_failed_start_hook_and_bad_health_end_the_container() -> None:
     """Both stop it as a stop would, and count as failures of the attempt."""
     hook = run(a_state(S.STARTING), HookFailed("post_start failed"), ContainerStopped())
     assert (hook.state, hook.reason) == (S.FAILED, "post_start failed")
-    sick = run(a_state(S.RUNNING), HealthSeen(Health.UNHEALTHY))
+    sick = run(a_state(S.RUNNING), HealthObserved(Health.UNHEALTHY))
     assert (sick.state, sick.stop_cause) == (S.STOPPING, StopCause.UNHEALTHY)
     assert run(sick, ContainerStopped()).state is S.FAILED
     assert run(sick, Wanted(False), ContainerStopped()).state is S.STOPPED
@@ -238,7 +238,7 @@ def test_a_failed_start_hook_and_bad_health_end_the_container() -> None:
 @pytest.mark.parametrize(
     ("state", "event"),
     [
-        (S.RUNNING, HealthSeen(Health.UNHEALTHY, "exit code 1: HTTP 502")),
+        (S.RUNNING, HealthObserved(Health.UNHEALTHY, "exit code 1: HTTP 502")),
         (S.STARTING, ContainerStarted(NOW.unix_s, Health.UNHEALTHY, "exit code 1: HTTP 502")),
     ],
     ids=["while it runs", "while its start hooks ran"],
@@ -252,17 +252,17 @@ def test_bad_health_is_told_in_the_words_of_the_check(state: AttemptState, event
 
 def test_who_is_not_restarted_may_get_well() -> None:
     """As with `docker compose`: bad health ends no service for good. A job is ended."""
-    ill = run(a_state(S.RUNNING), HealthSeen(Health.UNHEALTHY, "exit code 1"), rules=NEVER)
+    ill = run(a_state(S.RUNNING), HealthObserved(Health.UNHEALTHY, "exit code 1"), rules=NEVER)
     assert (ill.state, ill.health) == (S.RUNNING, Health.UNHEALTHY)
     assert ill.reason == "its health check failed: exit code 1"
-    well = run(ill, HealthSeen(Health.HEALTHY), rules=NEVER)
+    well = run(ill, HealthObserved(Health.HEALTHY), rules=NEVER)
     assert (well.state, well.health, well.reason) == (S.RUNNING, Health.HEALTHY, "")
-    again = HealthSeen(Health.UNHEALTHY, "exit code 1")
+    again = HealthObserved(Health.UNHEALTHY, "exit code 1")
     assert run(ill, again).state is S.STOPPING, "its service is restarted from now on"
     began = ContainerStarted(NOW.unix_s, Health.UNHEALTHY)
     assert run(a_state(S.STARTING), began, rules=NEVER).state is S.RUNNING
     job = TaskRules(NEVER.restart, is_job=True)
-    assert run(a_state(S.RUNNING), HealthSeen(Health.UNHEALTHY), rules=job).state is S.STOPPING
+    assert run(a_state(S.RUNNING), HealthObserved(Health.UNHEALTHY), rules=job).state is S.STOPPING
 
 
 @pytest.mark.parametrize(
@@ -270,7 +270,7 @@ def test_who_is_not_restarted_may_get_well() -> None:
     [
         (S.RUNNING, (ContainerEnded(137, is_reboot=True),)),
         (S.RUNNING, (ContainerGone(is_reboot=True),)),
-        (S.RUNNING, (MachineStops(), ContainerStopped())),
+        (S.RUNNING, (HostShuttingDown(), ContainerStopped())),
         (S.STARTING, (DeadlinePassed(), ContainerStopped())),
         (S.PULLING, (NO_REGISTRY,) * PULLS_MAX),
     ],
@@ -298,9 +298,9 @@ def test_an_end_that_is_told_late_delays_no_restart() -> None:
 
 def test_health_is_told_and_changes_no_state() -> None:
     """A check that succeeds is news for discovery only."""
-    after = run(a_state(S.RUNNING), HealthSeen(Health.HEALTHY))
+    after = run(a_state(S.RUNNING), HealthObserved(Health.HEALTHY))
     assert (after.state, after.health) == (S.RUNNING, Health.HEALTHY)
-    assert run(after, HealthSeen(Health.HEALTHY)) is after
+    assert run(after, HealthObserved(Health.HEALTHY)) is after
 
 
 def pauses_of(policy: RestartPolicy, ran_s: tuple[float, ...]) -> list[float]:
@@ -362,7 +362,7 @@ def test_the_restart_policy_decides(rules: TaskRules, event: Event, is_restarted
 def test_a_limit_beyond_what_is_remembered_is_a_limit() -> None:
     """A container that always crashes is given up in the end, however often it may be restarted."""
     rules = TaskRules(RestartPolicy(delay_s=0.0, attempts_max=1_000))
-    ends = tuple(NOW.unix_s - 1 - number for number in range(ENDS_KEPT_MAX))
+    ends = tuple(NOW.unix_s - 1 - number for number in range(EXITS_KEPT_MAX))
     assert run(a_state(S.RUNNING, ends_unix_s=ends), ContainerEnded(1), rules=rules).is_done
 
 

@@ -21,7 +21,7 @@ from dray.model import (
     RestartCondition,
     RestartPolicy,
 )
-from dray.node.agent.core.container_request import Work, container_request
+from dray.node.agent.core.container_request import AttemptSpec, container_request
 from dray.node.agent.session.image_queries import read_image
 from dray.node.agent.tasks.contents import Content, ContentFiles
 from dray.node.agent.tasks.images import TaskImages
@@ -43,10 +43,10 @@ PINNED = "example.com/app:latest@sha256:" + "1" * 64
 LOGIN = b'{"username": "me", "password": "new"}'
 
 
-def a_work(policy: PullPolicy = PullPolicy.MISSING) -> Work:
+def a_work(policy: PullPolicy = PullPolicy.MISSING) -> AttemptSpec:
     """Return an attempt with the pinned image."""
     entry = an_entry(image=ImageOptions(PINNED, pull_policy=policy))
-    return Work(CLUSTER, "n1", a_task(), entry, ProjectParts("shop"), 1)
+    return AttemptSpec(CLUSTER, "n1", a_task(), entry, ProjectParts("shop"), 1)
 
 
 def a_runtime(*images: str) -> FakeRuntime:

@@ -11,9 +11,9 @@ import pytest
 from dray.clock import ManualClock
 from dray.errors import Unavailable
 from dray.model import AttemptState, ProjectParts, ServiceKey
-from dray.node.agent.core.container_request import Work, container_request
+from dray.node.agent.core.container_request import AttemptSpec, container_request
 from dray.node.agent.core.task import ContainerStopped, Event, StopCause, TaskState
-from dray.node.agent.logs import Followed
+from dray.node.agent.logs import LogReaderCounts
 from dray.node.agent.standalone import PlainNetwork
 from dray.node.agent.tasks.contents import ContentFiles
 from dray.node.agent.tasks.platforms import Platforms
@@ -67,7 +67,7 @@ class TaskContext(PlainNetwork):
         """Never called: nothing is created here."""
         raise AssertionError(slot)
 
-    async def may_run(self, work: Work) -> bool:
+    async def may_run(self, work: AttemptSpec) -> bool:
         """Return that it may: it is no singleton."""
         return not work.entry.singleton
 
@@ -100,10 +100,12 @@ async def stopped_after_s(
         around,
         clock,
         lambda: None,
-        Followed().read_out,
+        LogReaderCounts().read_out,
         platforms,
     )
-    work = Work(CLUSTER, "n1", a_task(), an_entry(stop_grace_s=GRACE_S), ProjectParts("shop"), 1)
+    work = AttemptSpec(
+        CLUSTER, "n1", a_task(), an_entry(stop_grace_s=GRACE_S), ProjectParts("shop"), 1
+    )
     request = container_request(work, ContainerNetwork("none"), mounts=(), files=(), shared={})
     made = await runtime.create(request)
     assert isinstance(made, Created)

@@ -1,18 +1,18 @@
 """When a certificate is renewed, by shares of its life."""
 
-from dray.access.authority import Life
+from dray.access.authority import Validity
 from dray.node.certificate.core.dates import (
     days,
-    is_ending,
-    look_every_s,
-    pauses_s,
-    renew_soon_unix_s,
+    is_expiring_soon,
+    poll_interval_s,
+    renew_after_rotation_unix_s,
     renew_unix_s,
+    retry_bounds_s,
 )
 
 DAY_S = 86_400.0
-QUARTER = Life(-DAY_S, 0.0, 90 * DAY_S)
-MINUTE = Life(-DAY_S, 0.0, 60.0)
+QUARTER = Validity(-DAY_S, 0.0, 90 * DAY_S)
+MINUTE = Validity(-DAY_S, 0.0, 60.0)
 
 
 def test_a_third_before_the_end():
@@ -24,24 +24,24 @@ def test_a_third_before_the_end():
 
 def test_another_authority_is_followed_within_minutes():
     """Many nodes are spread over 4 minutes, or over a sixtieth of a shorter life."""
-    assert renew_soon_unix_s(QUARTER, 100.0, 0.0) == 100.0
-    assert renew_soon_unix_s(QUARTER, 100.0, 1.0) == 340.0
-    assert renew_soon_unix_s(MINUTE, 100.0, 1.0) == 101.0
+    assert renew_after_rotation_unix_s(QUARTER, 100.0, 0.0) == 100.0
+    assert renew_after_rotation_unix_s(QUARTER, 100.0, 1.0) == 340.0
+    assert renew_after_rotation_unix_s(MINUTE, 100.0, 1.0) == 101.0
 
 
 def test_failures_are_repeated_often_enough():
     """A short life has many tries left, a long one asks once an hour."""
-    assert pauses_s(QUARTER) == (10.0, 3600.0)
-    assert pauses_s(MINUTE)[1] == look_every_s(MINUTE) == 1.0
-    assert look_every_s(QUARTER) == 10.0
+    assert retry_bounds_s(QUARTER) == (10.0, 3600.0)
+    assert retry_bounds_s(MINUTE)[1] == poll_interval_s(MINUTE) == 1.0
+    assert poll_interval_s(QUARTER) == 10.0
 
 
 def test_the_end_is_near():
     """A week, or a twelfth of a life that is shorter than twelve weeks."""
-    assert not is_ending(QUARTER, 82.9 * DAY_S)
-    assert is_ending(QUARTER, 83.1 * DAY_S)
-    assert not is_ending(MINUTE, 54.0)
-    assert is_ending(MINUTE, 56.0)
+    assert not is_expiring_soon(QUARTER, 82.9 * DAY_S)
+    assert is_expiring_soon(QUARTER, 83.1 * DAY_S)
+    assert not is_expiring_soon(MINUTE, 54.0)
+    assert is_expiring_soon(MINUTE, 56.0)
 
 
 def test_durations_for_people():

@@ -2,9 +2,9 @@
 
 import pytest
 
-from dray.access.authority import Life
+from dray.access.authority import Validity
 from dray.addresses import HostPort
-from dray.node.certificate.core.refusals import Shown, refusal_of
+from dray.node.certificate.core.refusals import HandshakeResult, diagnose_tls_failure
 
 DAY_S = 86_400.0
 NOW_S = 1_700_000_000.0
@@ -14,7 +14,7 @@ ADDRESS = HostPort("192.0.2.1", 7400)
 def life(made_days, ends_days):
     """Return a life in days from now."""
     made_s = NOW_S + made_days * DAY_S
-    return Life(made_s - DAY_S, made_s, NOW_S + ends_days * DAY_S)
+    return Validity(made_s - DAY_S, made_s, NOW_S + ends_days * DAY_S)
 
 
 GOOD, ENDED, SERVER = life(-10, 80), life(-100, -10), life(-0.5, 89.5)
@@ -22,8 +22,8 @@ GOOD, ENDED, SERVER = life(-10, 80), life(-100, -10), life(-0.5, 89.5)
 
 def refusal(own, *, clock_days=0.0, server=SERVER, is_accepted=False, is_issued=True):
     """Return why a node is refused whose clock is off by some days."""
-    shown = Shown(ADDRESS, server, is_accepted=is_accepted)
-    return refusal_of(own, shown, NOW_S + clock_days * DAY_S, is_issued=is_issued)
+    shown = HandshakeResult(ADDRESS, server, is_accepted=is_accepted)
+    return diagnose_tls_failure(own, shown, NOW_S + clock_days * DAY_S, is_issued=is_issued)
 
 
 def test_nothing_is_wrong():
@@ -68,9 +68,9 @@ def test_an_authority_that_is_another():
 
 def test_without_a_scheduler_the_certificate_alone_speaks():
     """It was not made in the future; and its end is its end."""
-    assert refusal_of(GOOD, None, NOW_S, is_issued=True) is None
-    early = refusal_of(GOOD, None, NOW_S - 20 * DAY_S, is_issued=True)
-    late = refusal_of(ENDED, None, NOW_S, is_issued=True)
+    assert diagnose_tls_failure(GOOD, None, NOW_S, is_issued=True) is None
+    early = diagnose_tls_failure(GOOD, None, NOW_S - 20 * DAY_S, is_issued=True)
+    late = diagnose_tls_failure(ENDED, None, NOW_S, is_issued=True)
     assert early is not None
     assert early.is_clock
     assert late is not None

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from dray.access.authority import Authority, authority_ids, key_pem, life_of, new_key, signer_id
+from dray.access.authority import Authority, authority_ids, key_pem, new_key, signer_id, validity_of
 from dray.access.files import write_certificate
 from dray.access.identity import SERVER_NAME, Identity, IdentityKind
 from dray.addresses import HostPort
@@ -15,7 +15,7 @@ from dray.errors import Unavailable
 from dray.log import get_logger
 from dray.model import FaultKind
 from dray.node.agent.faults import Faults
-from dray.node.certificate.core.refusals import Shown
+from dray.node.certificate.core.refusals import HandshakeResult
 from dray.node.certificate.files import Certificate
 from dray.node.certificate.renewal import Renewal
 from dray.tls import Tls, TlsFiles
@@ -159,7 +159,7 @@ async def test_without_a_stream_it_finds_out_why(node):
         assert node.said() == {}
         await node.later(100 * DAY_S)
         assert "dray join ADDRESS" in node.said()[FaultKind.CERTIFICATE]
-        scheduler = Shown(address, life_now(node.clock))
+        scheduler = HandshakeResult(address, life_now(node.clock))
         node.cluster.seen = scheduler
         await node.later(0.0)
         assert "dray join 192.0.2.1:7400 --token" in node.said()[FaultKind.CERTIFICATE]
@@ -170,7 +170,7 @@ async def test_without_a_stream_it_finds_out_why(node):
 
 def life_now(clock):
     """Return the life of a certificate that is made now."""
-    return life_of(Cluster(clock).issue().cert)
+    return validity_of(Cluster(clock).issue().cert)
 
 
 async def test_files_that_somebody_broke_are_said(node):
@@ -214,7 +214,7 @@ async def test_a_renewal_under_a_wrong_clock_is_undone(node):
         assert node.cluster.asked == 1
         node.clock.set_unix(right_s)
         await node.later(0.0)
-        assert life_of((await node.certificate.current()).cert).covers(right_s)
+        assert validity_of((await node.certificate.current()).cert).covers(right_s)
         await node.later(64 * DAY_S)
         assert node.cluster.asked == 2
 

@@ -13,10 +13,10 @@ from dray.model import EndpointView, Health, ServiceFacts, ServiceKey, ServiceRe
 from dray.node.core.usable_endpoints import select, weighted
 from dray.node.dns.core.resolver import Answer, resolve
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query, parse_query
-from dray.node.dns.core.zone import NODE_ASKER, Asker
+from dray.node.dns.core.zone import HOST_CLIENT, DnsClient
 from dray.node.gossip.core.facts.packing import pack_service, unpack_service
 from dray.node.network.core.table.load_balancing import service_table
-from dray.node.network.core.table.ruleset import PLACES_MAX, STICKY_PLACES
+from dray.node.network.core.table.ruleset import AFFINITY_BUCKETS, BACKENDS_MAX
 from tests.dns_world import WEB, World, an_asker, an_endpoint, query_bytes
 from tests.unit.node.network.builders import LAYOUT, facts, view
 
@@ -48,7 +48,7 @@ def test_shares_hold(before: int, after: int, percent: int) -> None:
     """Within a twentieth of the smaller share, whatever the numbers of replicas."""
     views = [*old(before), *new(after, percent)]
     found = weighted(select(views).used)
-    assert len(found) <= PLACES_MAX
+    assert len(found) <= BACKENDS_MAX
     assert part_of_new(views) == pytest.approx(percent, abs=0.051 * min(percent, 100 - percent))
 
 
@@ -88,14 +88,14 @@ def test_clients_that_stay_move_only_to_the_new_revision() -> None:
     for percent, buckets in ((1, 1), (5, 3), (25, 16), (50, 32)):
         table = service_table(facts(affinity=True), [*old(3), *new(2, percent)], [], LAYOUT)
         places = {entry.name: to for entry, to in table.entries.items() if "_" in entry.name}
-        assert len(places) == STICKY_PLACES
+        assert len(places) == AFFINITY_BUCKETS
         now = {place for place, address in places.items() if address.endswith((".101", ".102"))}
         assert len(now) == buckets
         assert before <= now
         before = now
 
 
-def variants(world: World, asker: Asker) -> tuple[bytes, ...]:
+def variants(world: World, asker: DnsClient) -> tuple[bytes, ...]:
     """Return the answers to who asks for all replicas."""
     query = parse_query(query_bytes("tasks.web.shop.dray.internal"))
     assert isinstance(query, Query)
@@ -115,7 +115,7 @@ def test_names_answer_by_share() -> None:
     lists = [[str(item) for item in each.answer[0]] for each in read]
     assert {len(each) for each in lists} == {4}
     assert [each[0] for each in lists].count("10.192.0.9") / len(lists) == pytest.approx(0.05, 0.05)
-    (message, *_) = variants(world, NODE_ASKER)
+    (message, *_) = variants(world, HOST_CLIENT)
     counts = [message.count(bytes([10, 192, 0, number])) for number in (1, 2, 3, 9)]
     assert counts == [13, 13, 13, 2]
 

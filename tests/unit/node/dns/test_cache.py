@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dray.node.dns.core.cache import KEPT_VARIANT_BYTES_MAX, AnswerCache
+from dray.node.dns.core.cache import VARIANTS_BYTES_MAX, ResponseCache
 from dray.node.dns.core.resolver import Answer
-from dray.node.dns.core.zone import NODE_ASKER
+from dray.node.dns.core.zone import HOST_CLIENT
 from tests.dns_world import an_asker
 
 SHOP = an_asker("shop")
@@ -20,7 +20,7 @@ def an_answer(
 
 def test_variants_in_turn() -> None:
     """Each variant is sent in turn, without its id."""
-    cache = AnswerCache()
+    cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer(b"1", b"2"))
     sent = cache.ready(SHOP)[b"q"]
     assert [next(sent) for _ in range(5)] == [b"1", b"2", b"1", b"2", b"1"]
@@ -28,7 +28,7 @@ def test_variants_in_turn() -> None:
 
 def test_askers_are_apart() -> None:
     """An answer for one asker is not another's."""
-    cache = AnswerCache()
+    cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer())
     assert b"q" not in cache.ready(BLOG)
     assert b"q" in cache.ready(SHOP)
@@ -36,7 +36,7 @@ def test_askers_are_apart() -> None:
 
 def test_forget_by_key() -> None:
     """A changed key drops what depends on it, in a table that is in use, and nothing else."""
-    cache = AnswerCache()
+    cache = ResponseCache()
     table = cache.ready(SHOP)
     cache.put(SHOP, b"1", an_answer(keys=("a", "b")))
     cache.put(SHOP, b"2", an_answer(keys=("b",)))
@@ -51,7 +51,7 @@ def test_forget_by_key() -> None:
 
 def test_what_was_asked_for_is_told_when_it_is_dropped() -> None:
     """An answer that was made ahead counts from the first time that somebody gets it."""
-    cache = AnswerCache()
+    cache = ResponseCache()
     table = cache.ready(SHOP)
     cache.put(SHOP, b"1", an_answer())
     cache.put(SHOP, b"2", an_answer(b"1", b"2"), is_ahead=True)
@@ -67,23 +67,23 @@ def test_what_was_asked_for_is_told_when_it_is_dropped() -> None:
 
 def test_brief_answers() -> None:
     """A brief answer goes with the next second; the others stay."""
-    cache = AnswerCache()
+    cache = ResponseCache()
     cache.put(SHOP, b"1", an_answer(brief=True))
     cache.put(SHOP, b"2", an_answer())
-    cache.drop_brief()
+    cache.drop_short_lived()
     assert list(cache.ready(SHOP)) == [b"2"]
 
 
 def test_only_what_can_come_again_is_kept() -> None:
     """An answer to a query that never comes again is not kept."""
-    cache = AnswerCache()
+    cache = ResponseCache()
     cache.put(SHOP, b"1", Answer((b"IDx",), is_reusable=False))
     assert len(cache) == 0
 
 
 def test_bounded_by_asker() -> None:
     """One asker's answers are bounded; the oldest go."""
-    cache = AnswerCache(answers_per_asker_max=2)
+    cache = ResponseCache(answers_per_asker_max=2)
     for query in (b"1", b"2", b"3"):
         cache.put(SHOP, query, an_answer())
     assert list(cache.ready(SHOP)) == [b"2", b"3"]
@@ -91,7 +91,7 @@ def test_bounded_by_asker() -> None:
 
 def test_bounded_in_bytes() -> None:
     """When bytes run out, the asker that has most loses its oldest answers; the other keeps its."""
-    cache = AnswerCache(bytes_max=20_000)
+    cache = ResponseCache(bytes_max=20_000)
     cache.put(BLOG, b"q", an_answer())
     for number in range(100):
         cache.put(SHOP, b"%d" % number, an_answer(b"x" * 500))
@@ -103,14 +103,14 @@ def test_bounded_in_bytes() -> None:
 
 def test_many_large_variants() -> None:
     """Of an answer with many large variants only as many are kept as one answer may take."""
-    cache = AnswerCache()
+    cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer(*(bytes(20_000) for _ in range(64))))
-    assert cache.size_bytes < KEPT_VARIANT_BYTES_MAX + 2_000
+    assert cache.size_bytes < VARIANTS_BYTES_MAX + 2_000
 
 
 def test_replaced() -> None:
     """A newer answer to the same query replaces the older one and its keys."""
-    cache = AnswerCache()
+    cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer(b"old", keys=("a",)))
     size = cache.size_bytes
     cache.put(SHOP, b"q", an_answer(b"new", keys=("b",)))
@@ -121,10 +121,10 @@ def test_replaced() -> None:
 
 def test_retain() -> None:
     """Who asks no more loses its answers, and the room they took."""
-    cache = AnswerCache()
+    cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer())
-    cache.put(NODE_ASKER, b"q", an_answer())
-    cache.retain([NODE_ASKER])
+    cache.put(HOST_CLIENT, b"q", an_answer())
+    cache.retain([HOST_CLIENT])
     assert len(cache) == 1
     cache.retain([])
     assert cache.size_bytes == 0

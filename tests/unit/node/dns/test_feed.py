@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from dray.model import EndpointView, MemberState, ServiceKey
-from dray.node.dns.core.feed import Mirror, Sent
+from dray.node.dns.core.feed import DeltaEncoder, ViewReplica
 from dray.node.dns.frames import Kind, frame, read_frame
 from tests.dns_world import HOME, WEB, World, an_endpoint, node_id
 
@@ -15,8 +15,8 @@ class Rig:
 
     def __init__(self) -> None:
         self.world = World()
-        self.sent = Sent()
-        self.mirror = Mirror()
+        self.sent = DeltaEncoder()
+        self.mirror = ViewReplica()
 
     def tell(self, service: ServiceKey = WEB) -> list[int | EndpointView]:
         """Tell of a service as it is now; return what was sent of its endpoints."""
@@ -88,7 +88,7 @@ async def test_messages_arrive_as_they_were_sent() -> None:
     """Endpoints are written in a way of their own; what ends within a message is no message."""
     world = World()
     world.web(1, 2, 3)
-    update = Sent().update(world.view(), WEB)
+    update = DeltaEncoder().update(world.view(), WEB)
     reader = asyncio.StreamReader()
     reader.feed_data(frame(Kind.SERVICES, [update]) + frame(Kind.START)[:-1])
     reader.feed_eof()

@@ -11,10 +11,10 @@ import pytest
 from dray.addresses import HostPort
 from dray.clock import ManualClock
 from dray.node.dns.core.config import ServerConfig
-from dray.node.dns.core.rate_limit import ClientRates
+from dray.node.dns.core.rate_limit import ClientRateLimiter
 from dray.node.dns.core.wire import TCP_BYTES_MAX
-from dray.node.dns.core.zone import NODE_ASKER, Asker, ZoneConfig
-from dray.node.dns.nameserver import NOBODY, DnsServer
+from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, ZoneConfig
+from dray.node.dns.nameserver import UNKNOWN_CLIENT, DnsServer
 from tests.dns_world import HOME, RANGES, WEB, World, an_asker, an_endpoint, node_id, query_bytes
 
 LISTEN = (HostPort("10.192.0.254", 53), HostPort("fd00:d7a7::fe", 53))
@@ -43,21 +43,21 @@ def a_server() -> DnsServer:
         ("10.192.0.1", an_asker("shop")),
         ("fd00:d7a7::1", an_asker("shop")),
         ("10.192.0.7", an_asker("told")),
-        ("10.192.0.254", NODE_ASKER),
-        ("fd00:d7a7::fe", NODE_ASKER),
-        ("127.0.0.1", NODE_ASKER),
-        ("::1", NODE_ASKER),
-        ("10.192.0.77", NOBODY),
+        ("10.192.0.254", HOST_CLIENT),
+        ("fd00:d7a7::fe", HOST_CLIENT),
+        ("127.0.0.1", HOST_CLIENT),
+        ("::1", HOST_CLIENT),
+        ("10.192.0.77", UNKNOWN_CLIENT),
         ("10.192.2.1", None),
         ("192.0.2.7", None),
         ("fe80::1%eth0", None),
     ],
 )
-def test_who_asks(client: str, asker: Asker | None) -> None:
+def test_who_asks(client: str, asker: DnsClient | None) -> None:
     """Containers of this node, told or published, the machine, the unknown, and strangers."""
     server = a_server()
     server.set_clients({"10.192.0.7": an_asker("told")})
-    assert server.asker_of(client) == asker
+    assert server.identify_client(client) == asker
 
 
 @pytest.mark.parametrize(
@@ -80,16 +80,16 @@ def test_what_they_get(client: str, name: str, code: str) -> None:
 def test_what_is_told_wins() -> None:
     """What the agent says of a client holds over what the node publishes."""
     server = a_server()
-    linked = Asker("shop", frozenset(("shop_default",)), (("front", WEB),))
+    linked = DnsClient("shop", frozenset(("shop_default",)), (("front", WEB),))
     server.set_clients({"10.192.0.1": linked})
-    assert server.asker_of("10.192.0.1") == linked
+    assert server.identify_client("10.192.0.1") == linked
     server.set_clients({})
-    assert server.asker_of("10.192.0.1") == an_asker("shop")
+    assert server.identify_client("10.192.0.1") == an_asker("shop")
 
 
 def test_rates() -> None:
     """A client that has used its burst up goes on at the rate; another one is not affected."""
-    rates = ClientRates(rate_per_s=10.0, burst=5.0, clients_max=2)
+    rates = ClientRateLimiter(rate_per_s=10.0, burst=5.0, clients_max=2)
     assert [rates.allows("a", 0.0) for _ in range(7)] == [True] * 5 + [False] * 2
     assert rates.allows("b", 0.0)
     assert rates.allows("a", 0.1)
@@ -99,7 +99,7 @@ def test_rates() -> None:
 
 def test_rates_are_of_few_clients() -> None:
     """Of more clients than there is room for, the one that was unused longest starts again."""
-    rates = ClientRates(rate_per_s=0.0, burst=1.0, clients_max=2)
+    rates = ClientRateLimiter(rate_per_s=0.0, burst=1.0, clients_max=2)
     assert rates.allows("a", 0.0)
     assert rates.allows("b", 0.0)
     assert not rates.allows("a", 0.0)

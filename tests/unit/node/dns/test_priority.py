@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from dray.node.dns.priority import CALM_S, LOOK_S, Urgency
+from dray.node.dns.priority import COOLDOWN_S, CPU_CHECK_INTERVAL_S, PriorityPolicy
 
 
-def after(*shares: float) -> Urgency:
+def after(*shares: float) -> PriorityPolicy:
     """Return what came of looks, each of which found such a share of a processor used."""
-    urgency = Urgency()
+    urgency = PriorityPolicy()
     for share in shares:
-        urgency.note(share * LOOK_S, LOOK_S)
+        urgency.note(share * CPU_CHECK_INTERVAL_S, CPU_CHECK_INTERVAL_S)
     return urgency
 
 
@@ -21,12 +21,12 @@ def test_who_needs_little_stays_urgent() -> None:
 def test_a_flood_takes_it_at_once() -> None:
     """From the first look that found much used on it is as any other process."""
     assert not after(0.01, 0.9).is_urgent
-    assert Urgency().note(0.9 * LOOK_S, LOOK_S)
+    assert PriorityPolicy().note(0.9 * CPU_CHECK_INTERVAL_S, CPU_CHECK_INTERVAL_S)
 
 
 def test_it_comes_back_after_a_while() -> None:
     """Only after it was modest for some time in a row."""
-    calm = [0.1] * (round(CALM_S / LOOK_S) + 1)
+    calm = [0.1] * (round(COOLDOWN_S / CPU_CHECK_INTERVAL_S) + 1)
     assert after(0.9, *calm).is_urgent
     assert not after(0.9, *calm[2:]).is_urgent
     assert not after(0.9, *calm[2:], 0.9, *calm[2:]).is_urgent

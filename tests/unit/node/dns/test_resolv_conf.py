@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from dray.addresses import HostPort
-from dray.node.dns.core.config import DEADLINE_S
+from dray.node.dns.core.config import UPSTREAM_TIMEOUT_S
 from dray.node.dns.core.resolv_conf import (
-    MachineResolver,
+    HostResolvConf,
     container_resolv_conf,
     parse_resolv_conf,
     upstreams_of,
@@ -19,32 +19,32 @@ SERVERS = ("10.192.0.1",)
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("", MachineResolver()),
-        ("nameserver 192.0.2.1\n", MachineResolver(("192.0.2.1",))),
+        ("", HostResolvConf()),
+        ("nameserver 192.0.2.1\n", HostResolvConf(("192.0.2.1",))),
         (
             "# made by hand\nsearch a.example b.example\nnameserver 192.0.2.1 # one\n"
             "nameserver 2001:DB8::1\noptions edns0\n",
-            MachineResolver(("192.0.2.1", "2001:db8::1"), ("a.example", "b.example")),
+            HostResolvConf(("192.0.2.1", "2001:db8::1"), ("a.example", "b.example")),
         ),
-        ("nameserver\nnameserver x\nnameserver 192.0.2.1;\n", MachineResolver(("192.0.2.1",))),
-        ("nameserver 192.0.2.1\n" * 3, MachineResolver(("192.0.2.1",))),
+        ("nameserver\nnameserver x\nnameserver 192.0.2.1;\n", HostResolvConf(("192.0.2.1",))),
+        ("nameserver 192.0.2.1\n" * 3, HostResolvConf(("192.0.2.1",))),
         (
             "".join(f"nameserver 192.0.2.{n}\n" for n in range(1, 9)),
-            MachineResolver(("192.0.2.1", "192.0.2.2", "192.0.2.3")),
+            HostResolvConf(("192.0.2.1", "192.0.2.2", "192.0.2.3")),
         ),
-        ("nameserver fe80::1%eth0\n", MachineResolver(("fe80::1%eth0",))),
-        ("domain x.example\nsearch y.example\n", MachineResolver((), ("y.example",))),
-        ("search\n", MachineResolver()),
+        ("nameserver fe80::1%eth0\n", HostResolvConf(("fe80::1%eth0",))),
+        ("domain x.example\nsearch y.example\n", HostResolvConf((), ("y.example",))),
+        ("search\n", HostResolvConf()),
     ],
 )
-def test_the_machines_own(text: str, expected: MachineResolver) -> None:
+def test_the_machines_own(text: str, expected: HostResolvConf) -> None:
     """Servers and search domains are read as C libraries read them."""
     assert parse_resolv_conf(text) == expected
 
 
 def test_never_to_ourselves() -> None:
     """An upstream that is ourselves is left out; the same address at another port is not us."""
-    machine = MachineResolver(("10.192.0.1", "192.0.2.1"))
+    machine = HostResolvConf(("10.192.0.1", "192.0.2.1"))
     assert upstreams_of(machine, [HostPort("10.192.0.1", 53)]) == (HostPort("192.0.2.1", 53),)
     assert len(upstreams_of(machine, [HostPort("10.192.0.1", 5_353)])) == 2
 
@@ -75,10 +75,10 @@ def test_both_libraries_wait_for_slow_answers() -> None:
     """Each waits as long as an answer may take, and asks again each second."""
     text = container_resolv_conf(SERVERS, "shop")
     total_s = as_musl(text, "timeout")
-    assert total_s > DEADLINE_S
+    assert total_s > UPSTREAM_TIMEOUT_S
     assert total_s / as_musl(text, "attempts") == 1
     assert as_glibc(text, "timeout") == 1
-    assert as_glibc(text, "timeout") * as_glibc(text, "attempts") > DEADLINE_S
+    assert as_glibc(text, "timeout") * as_glibc(text, "attempts") > UPSTREAM_TIMEOUT_S
     own = container_resolv_conf(SERVERS, "shop", dns_opt=("timeout:3",))
     assert (as_musl(own, "timeout"), as_glibc(own, "timeout")) == (3, 3)
 

@@ -20,7 +20,7 @@ from dray.node.dns.core.wire import (
     limit_bytes,
     parse_query,
 )
-from dray.node.dns.core.zone import NODE_ASKER, Asker
+from dray.node.dns.core.zone import HOST_CLIENT, DnsClient
 from tests.dns_world import World, an_asker, query_bytes, texts
 
 SHOP = an_asker("shop")
@@ -30,7 +30,7 @@ def answered(
     data: bytes,
     world: World | None = None,
     size_bytes_max: int = TCP_BYTES_MAX,
-    asker: Asker = SHOP,
+    asker: DnsClient = SHOP,
 ) -> Answer | Forward:
     """Return what comes of a datagram from a client of shop."""
     world = world or World()
@@ -241,5 +241,5 @@ def test_the_node_itself_has_no_short_names() -> None:
     world.zone.update(world.view())
     query = parse_query(query_bytes("web"))
     assert isinstance(query, Query)
-    found = resolve(query, world.zone, NODE_ASKER, random.Random(1), TCP_BYTES_MAX)
+    found = resolve(query, world.zone, HOST_CLIENT, random.Random(1), TCP_BYTES_MAX)
     assert isinstance(found, Forward)

@@ -11,13 +11,13 @@ import dns.rrset
 import pytest
 
 from dray.node.dns.core.upstream import (
-    STALE_S,
-    Kept,
-    KeptAnswers,
+    SERVE_STALE_S,
     Question,
     Rejected,
+    UpstreamCache,
+    UpstreamResponse,
     accept,
-    answer_with,
+    adapt_response,
     failure,
     question_bytes,
     question_of,
@@ -46,10 +46,10 @@ def a_response(*addresses: str, ttl_s: int = 60, name: str = ASKED) -> dns.messa
     return response
 
 
-def taken(response: dns.message.Message) -> Kept:
+def taken(response: dns.message.Message) -> UpstreamResponse:
     """Return the answer in the form that is kept."""
     kept = accept(QUESTION, IDENT, response.to_wire(), "192.0.2.53")
-    assert isinstance(kept, Kept), kept
+    assert isinstance(kept, UpstreamResponse), kept
     return kept
 
 
@@ -72,12 +72,12 @@ def test_the_right_answer() -> None:
     """It is told with the client's id, case, EDNS and the time that is left."""
     kept = taken(a_response("192.0.2.1", "192.0.2.2"))
     assert (kept.ttl_s, kept.code, kept.is_failure) == (60, 0, False)
-    told = dns.message.from_wire(answer_with(kept, a_query("wWw.eXample.COM."), 7, 512))
+    told = dns.message.from_wire(adapt_response(kept, a_query("wWw.eXample.COM."), 7, 512))
     assert told.id == 4711
     assert told.question[0].name.to_text() == "wWw.eXample.COM."
     assert sorted(texts(told)) == ["192.0.2.1", "192.0.2.2"]
     assert (told.answer[0].ttl, told.edns) == (7, -1)
-    with_edns = dns.message.from_wire(answer_with(kept, a_query(payload=4_096), 7, 1_232))
+    with_edns = dns.message.from_wire(adapt_response(kept, a_query(payload=4_096), 7, 1_232))
     assert with_edns.edns == 0
 
 
@@ -88,14 +88,14 @@ def test_too_large_for_the_client(payload: int | None, size: int, fit: int) -> N
     kept = taken(a_response(*addresses))
     seen: set[str] = set()
     for turn in range(8):
-        answer = answer_with(kept, a_query(payload=payload), 7, size, turn)
+        answer = adapt_response(kept, a_query(payload=payload), 7, size, turn)
         told = dns.message.from_wire(answer)
         assert len(answer) <= size
         assert told.flags & dns.flags.TC
         assert (len(list(texts(told))), told.answer[0].ttl) == (fit, 7)
         seen.update(texts(told))
     assert seen == addresses
-    whole = dns.message.from_wire(answer_with(kept, a_query(), 7, 65_535))
+    whole = dns.message.from_wire(adapt_response(kept, a_query(), 7, 65_535))
     assert set(texts(whole)) == addresses
     assert not whole.flags & dns.flags.TC
 
@@ -110,7 +110,7 @@ def test_too_large_behind_aliases() -> None:
     response.answer.append(dns.rrset.from_text(names[-1], 60, "IN", "A", *addresses))
     kept = taken(response)
     for turn in range(3):
-        answer = answer_with(kept, a_query("WWW.example.com."), 7, 512, turn)
+        answer = adapt_response(kept, a_query("WWW.example.com."), 7, 512, turn)
         told = dns.message.from_wire(answer)
         assert told.flags & dns.flags.TC
         assert [each.name.to_text().lower() for each in told.answer] == list(names)
@@ -122,7 +122,7 @@ def test_only_what_is_beside_the_answer_does_not_fit() -> None:
     response = a_response("192.0.2.1")
     servers = [f"ns{n}.a-long-name-of-a-provider.example." for n in range(20)]
     response.authority.append(dns.rrset.from_text("example.com.", 60, "IN", "NS", *servers))
-    told = dns.message.from_wire(answer_with(taken(response), a_query(), 7, 512))
+    told = dns.message.from_wire(adapt_response(taken(response), a_query(), 7, 512))
     assert list(texts(told)) == ["192.0.2.1"]
     assert not told.flags & dns.flags.TC
 
@@ -187,14 +187,14 @@ def test_a_failure_is_told() -> None:
 
 def test_kept_until_it_runs_out() -> None:
     """An answer is known until its time is over, and for a while as what it was."""
-    answers = KeptAnswers()
+    answers = UpstreamCache()
     kept = taken(a_response("192.0.2.1", ttl_s=60))
     answers.put(QUESTION, kept, 0.0)
     assert answers.get(QUESTION, 0.0) == (kept, 60)
     assert answers.get(QUESTION, 59.5) == (kept, 1)
     assert answers.get(QUESTION, 60.0) is None
     assert answers.stale(QUESTION, 60.0) == kept
-    assert answers.stale(QUESTION, 60.0 + STALE_S) is None
+    assert answers.stale(QUESTION, 60.0 + SERVE_STALE_S) is None
 
 
 def test_a_failure_does_not_displace_an_answer() -> None:
@@ -202,7 +202,7 @@ def test_a_failure_does_not_displace_an_answer() -> None:
     response = a_response()
     response.set_rcode(dns.rcode.SERVFAIL)
     failed = taken(response)
-    answers = KeptAnswers()
+    answers = UpstreamCache()
     answers.put(QUESTION, failed, 0.0)
     assert answers.get(QUESTION, 0.5) == (failed, 1)
     assert answers.stale(QUESTION, 0.5) is None
@@ -216,14 +216,14 @@ def test_bounds() -> None:
     """Beyond the bounds the answer that was unused for longest goes."""
     kept = taken(a_response("192.0.2.1"))
     questions = [Question((f"n{number}",), 1) for number in range(4)]
-    answers = KeptAnswers(kept_max=3)
+    answers = UpstreamCache(kept_max=3)
     for question in questions[:3]:
         answers.put(question, kept, 0.0)
     assert answers.get(questions[0], 0.0) is not None
     answers.put(questions[3], kept, 0.0)
     assert answers.get(questions[1], 0.0) is None
     assert answers.get(questions[0], 0.0) is not None
-    small = KeptAnswers(bytes_max=2 * len(kept.data))
+    small = UpstreamCache(bytes_max=2 * len(kept.data))
     for question in questions:
         small.put(question, kept, 0.0)
     assert len(small) == 2

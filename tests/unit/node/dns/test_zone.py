@@ -13,7 +13,7 @@ from dray.model import (
     ServiceRevision,
 )
 from dray.node.dns.core.names import labels_of, stack_names
-from dray.node.dns.core.zone import NODE_ASKER, Asker
+from dray.node.dns.core.zone import HOST_CLIENT, DnsClient
 from dray.node.gossip.core.facts.packing import pack_service
 from tests.dns_world import WEB, World, an_asker, an_endpoint, texts
 
@@ -86,9 +86,9 @@ def two_projects() -> World:
         ("blog.app", an_asker("blog", "edge"), ["10.192.2.9"]),
         ("blog-app.blog", an_asker("shop", "edge"), ["10.192.2.9"]),
         ("blog.app", an_asker("shop", "edge"), ["10.192.2.9"]),
-        ("web.shop.dray.internal", NODE_ASKER, ["10.192.0.1", "10.192.0.2"]),
-        ("www.shop.dray.internal", NODE_ASKER, ["10.192.0.1", "10.192.0.2"]),
-        ("web.shop", NODE_ASKER, []),
+        ("web.shop.dray.internal", HOST_CLIENT, ["10.192.0.1", "10.192.0.2"]),
+        ("www.shop.dray.internal", HOST_CLIENT, ["10.192.0.1", "10.192.0.2"]),
+        ("web.shop", HOST_CLIENT, []),
         ("b.node.dray.internal", SHOP, ["192.0.2.2"]),
         ("b.node", SHOP, ["192.0.2.2"]),
         ("x.node.dray.internal", SHOP, []),
@@ -99,7 +99,7 @@ def two_projects() -> World:
         ("tasks.shop.dray.internal", SHOP, []),
     ],
 )
-def test_what_is_found(name: str, asker: Asker, expected: list[str]) -> None:
+def test_what_is_found(name: str, asker: DnsClient, expected: list[str]) -> None:
     """A name answers to those who share a network with what it names, and to nobody else."""
     assert two_projects().addresses(name, asker) == expected
 
@@ -153,10 +153,10 @@ def test_what_exists_and_whose_it_is(name: str, exists: bool, is_ours: bool) -> 
         ("blog_blog.app", an_asker("shop", "edge"), []),
         ("blog_blog-app", an_asker("shop", "edge"), ["10.192.2.9"]),
         ("shop_web.blog.dray.internal", SHOP, []),
-        ("shop_web", NODE_ASKER, []),
+        ("shop_web", HOST_CLIENT, []),
     ],
 )
-def test_names_that_swarm_answers(name: str, asker: Asker, expected: list[str]) -> None:
+def test_names_that_swarm_answers(name: str, asker: DnsClient, expected: list[str]) -> None:
     """A stack's file may call a service by stack and service, if it shares a network with it."""
     assert two_projects().addresses(name, asker) == expected
 
@@ -245,7 +245,7 @@ def test_service_records() -> None:
         ),
     ],
 )
-def test_reverse(address: str, asker: Asker, expected: list[str]) -> None:
+def test_reverse(address: str, asker: DnsClient, expected: list[str]) -> None:
     """Addresses of endpoints, services and nodes have names, for who may see what has them."""
     assert list(texts(two_projects().ask(address, "PTR", asker))) == expected
 
@@ -265,7 +265,7 @@ def test_reverse_of_an_address_that_a_file_names() -> None:
     world.merge("b", WEB, value)
     name = ["web.shop.dray.internal."]
     assert list(texts(world.ask("9.0.5.10.in-addr.arpa", "PTR", SHOP))) == name
-    assert list(texts(world.ask("9.0.6.10.in-addr.arpa", "PTR", Asker()))) == name
+    assert list(texts(world.ask("9.0.6.10.in-addr.arpa", "PTR", DnsClient()))) == name
     assert not world.zone.find(labels_of("9.0.5.10.in-addr.arpa"), BLOG).is_ours
     assert world.addresses("web", SHOP) == ["10.224.0.1"], "a name leads to the VIP as before"
 
@@ -283,7 +283,7 @@ def test_reverse_of_others(name: str) -> None:
 def test_links() -> None:
     """A link is a further name of another service, for the client that has it only."""
     world = two_projects()
-    linked = Asker("shop", frozenset(("shop_default",)), (("database", DB),))
+    linked = DnsClient("shop", frozenset(("shop_default",)), (("database", DB),))
     assert world.addresses("database", linked) == ["10.224.0.7"]
     assert world.addresses("1.database", linked) == ["10.192.2.1"]
     assert world.addresses("database", SHOP) == []
@@ -317,7 +317,7 @@ def test_on_the_machines_stack() -> None:
     assert world.addresses("web", SHOP) == ["192.0.2.1"]
     assert world.addresses("1.web", SHOP) == ["192.0.2.1"]
     assert world.addresses("web.shop.dray.internal", BLOG) == []
-    assert world.zone.own_askers() == {}
+    assert world.zone.local_clients() == {}
 
 
 def test_readiness() -> None:
@@ -367,12 +367,12 @@ def test_own_askers() -> None:
     world.publish("a", WEB, an_endpoint(1, "10.192.0.1", address6="fd00:d7a7::1"))
     world.publish("b", WEB, an_endpoint(2, "10.192.2.1"))
     assert world.zone.update(world.view()).are_clients_changed
-    assert world.zone.own_askers() == {"10.192.0.1": SHOP, "fd00:d7a7::1": SHOP}
+    assert world.zone.local_clients() == {"10.192.0.1": SHOP, "fd00:d7a7::1": SHOP}
     world.publish("b", WEB, an_endpoint(3, "10.192.2.2"))
     assert not world.zone.update(world.view()).are_clients_changed
     world.withdraw("a", WEB)
     assert world.zone.update(world.view()).are_clients_changed
-    assert world.zone.own_askers() == {}
+    assert world.zone.local_clients() == {}
 
 
 def test_a_project_with_an_underscore() -> None:

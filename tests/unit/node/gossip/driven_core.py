@@ -14,8 +14,8 @@ from dray.node.gossip.core.interface import (
     DatagramReceived,
     Effect,
     PublishFact,
-    ReachProbed,
     SendDatagram,
+    TcpProbeFinished,
     TimerFired,
     TimerKey,
 )
@@ -92,7 +92,7 @@ class Bench:
 
     def reach(self, name: str, kind: ReachKind, data: bytes = b"") -> None:
         """Let a member's kernel answer."""
-        event = ReachProbed(node_id(name), kind, data)
+        event = TcpProbeFinished(node_id(name), kind, data)
         self._take(self.core.handle(event, self.now_s))
 
     def until(self, kind: str, about: NodeId | str, is_done: Callable[[], bool]) -> None:

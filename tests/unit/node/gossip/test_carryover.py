@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from dray.model import Fact, FactKey, FactView, Member, MemberState, ReachKind
 from dray.node.core.usable_endpoints import Standing, standing
-from dray.node.gossip.core.facts.carryover import CARRY_S, Carryover
+from dray.node.gossip.core.facts.carryover import CARRYOVER_TTL_S, Carryover
 from dray.node.gossip.core.facts.store import FactStore
 from tests.contract.facts.builders import WEB, fact, member, node_id, service_fact
 
@@ -66,8 +66,8 @@ def test_what_the_new_life_does_not_publish_expires() -> None:
     """Readers see the expiry as a newer view, and later changes as usual."""
     reader = Reader()
     between = reader.hear(member("a", life=2))
-    assert not reader.carryover.expire(reader.store.view(), CARRY_S - 1)
-    assert reader.carryover.expire(reader.store.view(), CARRY_S)
+    assert not reader.carryover.expire(reader.store.view(), CARRYOVER_TTL_S - 1)
+    assert reader.carryover.expire(reader.store.view(), CARRYOVER_TTL_S)
     expired = reader.hear()
     assert (slots(expired), list(expired.services()), expired.fact(SUBNET)) == ([], [], None)
     assert expired.sequence > between.sequence

@@ -8,13 +8,13 @@ from dray.errors import InvalidRequest
 from dray.model import Fact, FactKey, FactVersion, MemberState, ReachKind
 from dray.names import ClusterId
 from dray.node.gossip.core.config import Identity
-from dray.node.gossip.core.facts.pieces import pieces_of
+from dray.node.gossip.core.facts.fragments import fragment_fact
 from dray.node.gossip.core.interface import (
     Address,
     DatagramReceived,
+    LoopLagged,
     MemberChanged,
-    ProbeReach,
-    RanLate,
+    StartTcpProbe,
     TimerFired,
     TimerKey,
 )
@@ -124,7 +124,7 @@ def test_helpers_are_asked_and_vouch() -> None:
     assert [(to, d.message) for to, d in asked[:1]] == [(A.address, ping)], "it is pinged again"
     assert {to for to, _ in asked[1:]} == {B.address, C.address}
     assert all(d.message == PingRequest(ping.sequence, A.node_id, A.address) for _, d in asked[1:])
-    (reach,) = (effect for effect in bench.told if isinstance(effect, ProbeReach))
+    (reach,) = (effect for effect in bench.told if isinstance(effect, StartTcpProbe))
     assert (reach.target, reach.to) == (A.node_id, A.address)
     bench.hear(B, Ack(ping.sequence, A.node_id, A.life, A.incarnation))
     bench.fire("verdict", A.node_id)
@@ -268,7 +268,7 @@ def test_its_own_lateness_suspends_verdicts() -> None:
     bench.hear(A, Gossip())
     probe_of(bench)
     bench.fire("ask", A.node_id)
-    bench.core.handle(RanLate(0.9), bench.now_s + 0.2)
+    bench.core.handle(LoopLagged(0.9), bench.now_s + 0.2)
     bench.fire("verdict", A.node_id)
     assert bench.state("a") is MemberState.ALIVE
     bench.fire("verdict", A.node_id)
@@ -281,7 +281,7 @@ def test_a_busy_machine_misses_nobody_for_longer() -> None:
     bench.hear(A, Gossip())
     for _ in range(20):
         bench.now_s += 0.2
-        bench.core.handle(RanLate(0.08), bench.now_s)
+        bench.core.handle(LoopLagged(0.08), bench.now_s)
     probe_of(bench)
     begun_s = bench.now_s
     wait_s = bench.timers[TimerKey("probe", "")].at_s - begun_s
@@ -327,7 +327,7 @@ def test_a_deleted_fact_that_turns_up_is_deleted_again() -> None:
     bench.now_s += PARAMETERS.tombstone_keep_s + 1.0
     bench.fire("heal")
     zombie = Fact(FactKey(ME.node_id, "node:x"), FactVersion(10, 1), b"old")
-    bench.hear(B, Gossip(), *pieces_of(zombie))
+    bench.hear(B, Gossip(), *fragment_fact(zombie))
     assert bench.core.view().fact(zombie.key) is None
     spread = [item for _, d in bench.fire("spread") for item in d.items]
     deletions = [item for item in spread if not isinstance(item, Rumour) and item.data is None]
@@ -340,7 +340,7 @@ def test_an_older_value_of_its_own_fact_is_ignored() -> None:
     bench.publish("node:x", b"old")
     bench.publish("node:x", b"new")
     copy = Fact(FactKey(ME.node_id, "node:x"), FactVersion(10, 1), b"old")
-    bench.hear(B, Gossip(), *pieces_of(copy))
+    bench.hear(B, Gossip(), *fragment_fact(copy))
     fact = bench.core.view().fact(copy.key)
     assert fact is not None
     assert (fact.value, fact.version.version) == (b"new", 2)

@@ -19,22 +19,22 @@ from dray.model import (
     ServiceRevision,
 )
 from dray.names import NodeId
+from dray.node.gossip.core.broadcast_queue import ITEMS_MAX, BroadcastQueue, pack_items, sends_max
 from dray.node.gossip.core.config import Parameters
+from dray.node.gossip.core.facts.fragments import PARTIAL_FACTS_MAX, FactReassembler
 from dray.node.gossip.core.facts.packing import pack_service
-from dray.node.gossip.core.facts.pieces import ASSEMBLIES_MAX, Pieces
-from dray.node.gossip.core.facts.store import TOMBSTONES_MAX, FactStore, Merge, bucket_of
+from dray.node.gossip.core.facts.store import TOMBSTONES_MAX, FactStore, MergeResult, bucket_of
 from dray.node.gossip.core.interface import Address, TimerFired, TimerKey
 from dray.node.gossip.core.members.probing import next_turn, targets
 from dray.node.gossip.core.members.roster import MEMBERS_KNOWN_MAX, Roster, sample
 from dray.node.gossip.core.members.rumours import (
-    SPREAD_STATES,
+    GOSSIPED_STATES,
     Rumour,
-    after_rumour,
+    apply_rumour,
     precedence,
 )
 from dray.node.gossip.core.members.suspicion import suspicion_timeout_s
 from dray.node.gossip.core.outbox import Timers
-from dray.node.gossip.core.spread import ITEMS_MAX, SpreadQueue, fill, sends_max
 from dray.node.gossip.core.wire.binary import Malformed
 from dray.node.gossip.core.wire.messages import BUCKETS, FactPiece
 from tests.contract.facts.builders import endpoint, fact, member, node_id
@@ -48,7 +48,7 @@ def test_sends_grow_with_the_logarithm(members: int, sends: int) -> None:
 
 def test_news_is_sent_a_bounded_number_of_times() -> None:
     """Every item is taken as often as it may be, those taken least first, and is then gone."""
-    queue = SpreadQueue()
+    queue = BroadcastQueue()
     for name in "abc":
         queue.put(name, name.encode())
     taken = [queue.take(2, times_max=2) for _ in range(4)]
@@ -60,7 +60,7 @@ def test_news_is_sent_a_bounded_number_of_times() -> None:
 
 def test_newer_news_replaces_older() -> None:
     """Of one subject only the newest item is spread, from the start."""
-    queue = SpreadQueue()
+    queue = BroadcastQueue()
     queue.put("a", b"old")
     queue.take(10, times_max=9)
     queue.put("a", b"new")
@@ -69,7 +69,7 @@ def test_newer_news_replaces_older() -> None:
 
 def test_news_has_a_limit() -> None:
     """Beyond the limit the item that was sent most makes room."""
-    queue = SpreadQueue()
+    queue = BroadcastQueue()
     queue.put("first", b"x")
     queue.take(1, times_max=9)
     for number in range(ITEMS_MAX):
@@ -80,7 +80,7 @@ def test_news_has_a_limit() -> None:
 
 def test_a_large_item_does_not_block_small_ones() -> None:
     """What does not fit is passed over, and waits for more room."""
-    queue = SpreadQueue()
+    queue = BroadcastQueue()
     queue.put("small", b"s")
     queue.put("large", b"l" * 100)
     assert queue.take(10, times_max=1) == [b"s"]
@@ -90,10 +90,10 @@ def test_a_large_item_does_not_block_small_ones() -> None:
 def test_fill_keeps_order_and_room() -> None:
     """Groups are filled in order, none above its room, nothing is lost."""
     items = [bytes(size) for size in (5, 5, 1, 10, 9, 2)]
-    groups = list(fill(items, 10))
+    groups = list(pack_items(items, 10))
     assert list(itertools.chain(*groups)) == items
     assert [sum(map(len, group)) for group in groups] == [10, 1, 10, 9, 2]
-    assert list(fill([], 10)) == []
+    assert list(pack_items([], 10)) == []
 
 
 def piece(name: str, index: int, count: int, version: int = 1) -> FactPiece:
@@ -105,7 +105,7 @@ def piece(name: str, index: int, count: int, version: int = 1) -> FactPiece:
 @pytest.mark.parametrize("order", list(itertools.permutations(range(3))))
 def test_pieces_come_together_in_any_order(order: tuple[int, ...]) -> None:
     """The last piece to arrive, whichever it is, completes the fact; twice does no harm."""
-    pieces = Pieces()
+    pieces = FactReassembler()
     for index in order[:2]:
         assert pieces.add(piece("x", index, 3)) is None
         assert pieces.add(piece("x", index, 3)) is None
@@ -117,7 +117,7 @@ def test_pieces_come_together_in_any_order(order: tuple[int, ...]) -> None:
 
 def test_pieces_of_versions_do_not_mix() -> None:
     """A newer version discards the older one's pieces, and late older ones are ignored."""
-    pieces = Pieces()
+    pieces = FactReassembler()
     assert pieces.add(piece("x", 0, 2, version=1)) is None
     assert pieces.add(piece("x", 1, 2, version=2)) is None
     assert pieces.add(piece("x", 1, 2, version=1)) is None
@@ -128,10 +128,10 @@ def test_pieces_of_versions_do_not_mix() -> None:
 
 def test_pieces_have_a_limit() -> None:
     """Incomplete facts are bounded in number; the oldest is given up."""
-    pieces = Pieces()
-    for number in range(ASSEMBLIES_MAX + 5):
+    pieces = FactReassembler()
+    for number in range(PARTIAL_FACTS_MAX + 5):
         pieces.add(piece(f"x{number}", 0, 2))
-    assert len(pieces) == ASSEMBLIES_MAX
+    assert len(pieces) == PARTIAL_FACTS_MAX
     assert pieces.add(piece("x0", 1, 2)) is None
 
 
@@ -217,7 +217,7 @@ def test_news_goes_to_the_next_on_the_ring_and_to_one_at_random() -> None:
     me = NodeId(ring[0][:-1])  # directly before the first one
     others: set[NodeId] = set()
     for _ in range(200):
-        told = [member.node_id for member in roster.to_tell(me, 3)]
+        told = [member.node_id for member in roster.choose_recipients(me, 3)]
         assert told[:2] == ring[:2]
         assert len(set(told)) == 3
         others.add(told[2])
@@ -229,7 +229,7 @@ def test_news_passes_over_those_who_may_not_live() -> None:
     roster, ring = roster_of("abcdefgh")
     suspect = Rumour(ring[1], 1, 0, MemberState.SUSPECT, accuser=ring[5])
     roster.apply(suspect, 1.0, is_direct=False)
-    told = [member.node_id for member in roster.to_tell(ring[0], 3)]
+    told = [member.node_id for member in roster.choose_recipients(ring[0], 3)]
     assert told[:2] == ring[2:4]
 
 
@@ -238,15 +238,15 @@ def test_news_for_few(names: str, count: int, told: int) -> None:
     """Where fewer are present than may be told, all are; with no fanout nobody is."""
     roster, _ = roster_of(names)
     me = node_id("me")
-    assert len(roster.to_tell(me, count)) == told
-    assert roster.to_tell(me, 0) == []
+    assert len(roster.choose_recipients(me, count)) == told
+    assert roster.choose_recipients(me, 0) == []
 
 
 def test_a_single_choice_is_random() -> None:
     """With a fanout of one nobody is left to the ring alone."""
     roster, ring = roster_of("abcdefgh")
     me = node_id("me")
-    assert {roster.to_tell(me, 1)[0].node_id for _ in range(200)} == set(ring)
+    assert {roster.choose_recipients(me, 1)[0].node_id for _ in range(200)} == set(ring)
 
 
 def test_precedence_is_a_total_order() -> None:
@@ -255,7 +255,7 @@ def test_precedence_is_a_total_order() -> None:
         Rumour(node_id("a"), life, incarnation, state)
         for life in (1, 2)
         for incarnation in (0, 1)
-        for state in SPREAD_STATES
+        for state in GOSSIPED_STATES
     ]
     assert sorted(ordered, key=precedence) == ordered
     assert len({precedence(rumour) for rumour in ordered}) == len(ordered)
@@ -265,7 +265,7 @@ def test_a_new_life_is_not_seen_yet() -> None:
     """What was seen of the old life says nothing of the new one; what was heard is kept apart."""
     rumour = Rumour(node_id("a"), 2, 0, MemberState.ALIVE, "a", Address("127.0.0.2", 9))
     known = member("a", MemberState.DEAD)
-    after = after_rumour(known, rumour, 7.0, is_direct=True)
+    after = apply_rumour(known, rumour, 7.0, is_direct=True)
     assert after.state_since_s == 7.0
     assert (after.seen, after.last_contact_at_s, after.rtt_s) == (None, None, None)
     assert (after.address, after.gossip_port) == ("127.0.0.2", 9)
@@ -309,13 +309,13 @@ def test_a_timer_counts_once_and_only_the_newest() -> None:
 def test_facts_of_strangers_and_too_many_are_refused() -> None:
     """Facts of nodes that are no members, and more than a node may have, are not taken."""
     store = FactStore()
-    assert store.merge(fact("a", "x", b"1"), 0.0) is Merge.REFUSED
+    assert store.merge(fact("a", "x", b"1"), 0.0) is MergeResult.REFUSED
     store.put_member(member("a"))
     outcomes = [
         store.merge(fact("a", f"x{n}", bytes(10_000), version=n + 1), 0.0) for n in range(10)
     ]
-    assert outcomes == [Merge.TAKEN] * 6 + [Merge.REFUSED] * 4
-    assert store.merge(fact("a", "", b"1", version=99), 0.0) is Merge.REFUSED
+    assert outcomes == [MergeResult.TAKEN] * 6 + [MergeResult.REFUSED] * 4
+    assert store.merge(fact("a", "", b"1", version=99), 0.0) is MergeResult.REFUSED
 
 
 def test_tombstones_have_a_limit_and_an_age() -> None:
@@ -328,7 +328,7 @@ def test_tombstones_have_a_limit_and_an_age() -> None:
     assert "x9" not in store.facts_of(node_id("a")).facts
     store.drop_tombstones(before_s=100.0)
     assert store.tombstones == TOMBSTONES_MAX - 90
-    assert store.merge(fact("a", "x50", b"again", version=51), 200.0) is Merge.TAKEN
+    assert store.merge(fact("a", "x50", b"again", version=51), 200.0) is MergeResult.TAKEN
 
 
 def test_buckets_are_all_used() -> None:

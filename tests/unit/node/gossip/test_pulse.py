@@ -9,8 +9,12 @@ from typing import Any
 import pytest
 
 from dray.model import Member, MemberState
-from dray.node.gossip.core.interface import KernelFellSilent, SendDatagram
-from dray.node.gossip.core.members.pulse import BEAT_S, RETRY_BEATS, Pulse
+from dray.node.gossip.core.interface import EchoRepliesStopped, SendDatagram
+from dray.node.gossip.core.members.echo_monitor import (
+    ECHO_INTERVAL_S,
+    FILTERED_RETRY_ECHOES,
+    EchoMonitor,
+)
 from dray.node.gossip.core.wire.messages import Gossip
 from tests.contract.facts.builders import node_id
 from tests.unit.node.gossip.driven_core import ME, A, B, Bench, C, suspected
@@ -38,7 +42,7 @@ class Link:
         return answering == host
 
 
-def silences(pulse: Pulse, link: Link, replies: str, member: Member = NEXT) -> list[int]:
+def silences(pulse: EchoMonitor, link: Link, replies: str, member: Member = NEXT) -> list[int]:
     """Return the beats that tell of silence; the request of a "+" is answered, of a "-" not."""
     found = []
     for number, reply in enumerate(replies):
@@ -62,7 +66,7 @@ def silences(pulse: Pulse, link: Link, replies: str, member: Member = NEXT) -> l
 def test_silence_is_told_once_after_steady_replies(replies: str, expected: list[int]) -> None:
     """It takes ten replies, then two that are missing."""
     link = Link()
-    assert silences(Pulse(link), link, replies) == expected
+    assert silences(EchoMonitor(link), link, replies) == expected
 
 
 @pytest.mark.parametrize(
@@ -71,7 +75,7 @@ def test_silence_is_told_once_after_steady_replies(replies: str, expected: list[
 def test_replies_of_one_machine_say_nothing_of_another(change: dict[str, Any]) -> None:
     """The new neighbour may be behind a firewall."""
     link = Link()
-    pulse = Pulse(link)
+    pulse = EchoMonitor(link)
     silences(pulse, link, STEADY * 2)
     assert silences(pulse, link, "-" * 5, dataclasses.replace(NEXT, **change)) == []
 
@@ -79,24 +83,24 @@ def test_replies_of_one_machine_say_nothing_of_another(change: dict[str, Any]) -
 def test_a_firewall_is_asked_twice_a_minute_until_it_is_opened() -> None:
     """Its log is not flooded."""
     link = Link()
-    pulse = Pulse(link)
+    pulse = EchoMonitor(link)
     silences(pulse, link, "-" * 20)
     before = link.asked
-    silences(pulse, link, "-" * round(60 / BEAT_S))
+    silences(pulse, link, "-" * round(60 / ECHO_INTERVAL_S))
     assert link.asked - before == 2
-    assert silences(pulse, link, "+" * RETRY_BEATS + STEADY + "---")
+    assert silences(pulse, link, "+" * FILTERED_RETRY_ECHOES + STEADY + "---")
 
 
 def test_a_quarter_lost_adds_less_than_a_probe_to_a_hundred() -> None:
     """So false suspicions are as rare as without ICMP."""
     rng, link, seconds = random.Random(1), Link(), 10_000
-    replies = "".join("+-"[rng.random() > 0.75**2] for _ in range(round(seconds / BEAT_S)))
-    assert 0 < len(silences(Pulse(link), link, replies)) < seconds / 100
+    replies = "".join("+-"[rng.random() > 0.75**2] for _ in range(round(seconds / ECHO_INTERVAL_S)))
+    assert 0 < len(silences(EchoMonitor(link), link, replies)) < seconds / 100
 
 
 def pinged(bench: Bench, name: str) -> int:
     """Return how many datagrams the core sends when a kernel falls silent."""
-    effects = bench.core.handle(KernelFellSilent(node_id(name)), bench.now_s)
+    effects = bench.core.handle(EchoRepliesStopped(node_id(name)), bench.now_s)
     return sum(isinstance(each, SendDatagram) for each in effects)
 
 

@@ -13,7 +13,13 @@ from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, Address
 from dray.node.gossip.core.wire.binary import Malformed
 from dray.node.gossip.core.wire.datagrams import HEADER_BYTES, encode
 from dray.node.gossip.core.wire.messages import Ping, Sender, cluster_tag
-from dray.node.gossip.core.wire.sealing import KEYS_MAX, SEAL_BYTES, WINDOW, Opened, Sealer
+from dray.node.gossip.core.wire.sealing import (
+    KEYS_MAX,
+    REPLAY_WINDOW,
+    SEAL_BYTES,
+    Decrypted,
+    Sealer,
+)
 from tests.contract.facts.builders import node_id
 
 CLUSTER = ClusterId(id_text(bytes(16)))
@@ -85,13 +91,13 @@ def test_another_sender_cannot_be_claimed() -> None:
 def test_repetitions_are_dropped() -> None:
     """Each message opens once, in any order within the window; one that is too old never."""
     sender, receiver = Sealer(CLUSTER, [OLD]), Sealer(CLUSTER, [OLD])
-    sent = [sender.seal(plain(number), SALT) for number in range(WINDOW + 10)]
-    order = [5, 3, 900, 4, 901, 0, WINDOW - 1]
+    sent = [sender.seal(plain(number), SALT) for number in range(REPLAY_WINDOW + 10)]
+    order = [5, 3, 900, 4, 901, 0, REPLAY_WINDOW - 1]
     for number in order:
         assert opened(receiver, sent[number]) == plain(number)
     for number in order:
         assert opened(receiver, sent[number]) == "it was received before"
-    assert opened(receiver, sent[WINDOW + 9]) == plain(WINDOW + 9)
+    assert opened(receiver, sent[REPLAY_WINDOW + 9]) == plain(REPLAY_WINDOW + 9)
     assert opened(receiver, sent[9]) == "it was received before", "beyond the window"
     assert opened(receiver, sent[10]) == plain(10), "just within it"
 
@@ -124,13 +130,13 @@ def test_who_was_away_is_answered_with_its_own_key() -> None:
     """A node that does not know the new key yet is understood, and understands the answers."""
     away, there = Sealer(CLUSTER, [OLD]), Sealer(CLUSTER, [NEW, GossipKey(1, OLD.material)])
     asked = there.open(away.seal(plain(name="x"), SALT))
-    assert isinstance(asked, Opened)
+    assert isinstance(asked, Decrypted)
     assert asked.primary == 1
     assert opened(away, there.seal(plain(name="y"), SALT, asked.primary)) == plain(name="y")
     assert opened(away, there.seal(plain(name="y"), SALT)).endswith("not in the keyring")  # type: ignore[arg-type]
     away.set_keyring([NEW, GossipKey(1, OLD.material)])
     asked = there.open(away.seal(plain(name="x"), SALT))
-    assert isinstance(asked, Opened)
+    assert isinstance(asked, Decrypted)
     assert asked.primary == 2
     there.set_keyring([NEW])
     answer = there.seal(plain(name="y"), SALT, 1)

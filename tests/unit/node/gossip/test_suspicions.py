@@ -22,10 +22,10 @@ from dray.node.gossip.core.wire.messages import (
     Ack,
     Datagram,
     Gossip,
-    NotMe,
     Ping,
     Sender,
     Verify,
+    WrongTarget,
     cluster_tag,
 )
 from tests.contract.facts.builders import node_id
@@ -295,11 +295,11 @@ def test_another_owner_of_an_address_says_so() -> None:
     """A ping for another node is answered by NotMe, and that counts as a refusal."""
     bench = Bench()
     sent = bench.hear(A, Ping(7, node_id("former")))
-    assert (A.address, NotMe(7)) in [(to, d.message) for to, d in sent]
+    assert (A.address, WrongTarget(7)) in [(to, d.message) for to, d in sent]
     ping = probe_of(bench)
     bench.fire("ask", A.node_id)
     new = sender("new", A.address.port)
-    bench.hear(new, NotMe(ping.sequence))
+    bench.hear(new, WrongTarget(ping.sequence))
     bench.fire("verdict", A.node_id)
     assert [e.reach for e in bench.core.evidence(bench.now_s)] == [ReachKind.REFUSED]
 

@@ -8,7 +8,8 @@ import pytest
 
 from dray.model import FACTS_BYTES_MAX, Member, MemberState
 from dray.names import NodeId, id_text
-from dray.node.gossip.core.facts.pieces import Pieces
+from dray.node.gossip.core.broadcast_queue import pack_items
+from dray.node.gossip.core.facts.fragments import FactReassembler
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.gossip.core.facts.sync import (
     CHUNK_BYTES,
@@ -20,8 +21,7 @@ from dray.node.gossip.core.facts.sync import (
     pull_entries,
 )
 from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, Address
-from dray.node.gossip.core.members.rumours import Rumour, after_rumour, precedence
-from dray.node.gossip.core.spread import fill
+from dray.node.gossip.core.members.rumours import Rumour, apply_rumour, precedence
 from dray.node.gossip.core.wire.binary import Malformed
 from dray.node.gossip.core.wire.datagrams import decode, decode_streamed, encode
 from dray.node.gossip.core.wire.messages import (
@@ -57,7 +57,7 @@ class Side:
 
     def __init__(self) -> None:
         self.store = FactStore()
-        self.pieces = Pieces()
+        self.pieces = FactReassembler()
 
     def answer(self, message: Message) -> Reply:
         """Return the answer to a step."""
@@ -83,7 +83,7 @@ class Side:
             )
             self.store.put_member(known)
         elif known is not None and precedence(item) > precedence(known):
-            self.store.put_member(after_rumour(known, item, 0.0, is_direct=False))
+            self.store.put_member(apply_rumour(known, item, 0.0, is_direct=False))
 
 
 def sync(one: Side, other: Side) -> int:
@@ -104,7 +104,7 @@ def sync(one: Side, other: Side) -> int:
             target.take(item)
         if isinstance(message, SyncBuckets | SyncMembers | SyncFacts):
             reply = target.answer(decoded.message)
-            for group in fill(reply.items, ROOM_BYTES):
+            for group in pack_items(reply.items, ROOM_BYTES):
                 for item in decode_items(group):
                     source.take(item)
                 sent += 1

@@ -11,7 +11,7 @@ from dray.clock import ManualClock
 from dray.ingress import CONFIG
 from dray.log import get_logger
 from dray.model import IngressRoute, ServiceKey
-from dray.node.ingress.proxy import AGAIN_S, Proxy
+from dray.node.ingress.proxy import RETRY_INTERVAL_S, Proxy
 from dray.node_messages import IngressConfig, IngressTarget
 
 
@@ -35,7 +35,7 @@ async def test_a_proxy_does_not_start_again_with_what_it_has_refused(
     asked_for = IngressConfig(is_served=True, has_access_log=True)
     proxy.take(asked_for)
     refused = await asked.get()
-    await clock.advance(AGAIN_S)
+    await clock.advance(RETRY_INTERVAL_S)
     assert await asked.get() == refused != taken
     file = tmp_path / "run" / "ingress" / CONFIG
     assert await asyncio.to_thread(file.read_bytes) == taken

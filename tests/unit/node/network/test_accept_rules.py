@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dray.node.network.core.accept_rules import accept_steps, own_accepts, own_handles
-from dray.node.network.core.observed import DockerNetwork, Observed
+from dray.node.network.core.observed import DockerNetwork, ObservedNetwork
 from dray.node.network.core.steps import StepKind
 from dray.node.network.core.table.ruleset import Layout
 
@@ -24,7 +24,7 @@ def test_every_rule_that_is_added_is_known_again() -> None:
     """Whichever chain it is for, and whatever other rules lie around it."""
     added = []
     for chain in ("FORWARD", "DOCKER-USER"):
-        observed = Observed({}, (), {}, chain, docker_network=NETWORK, raw_rules=())
+        observed = ObservedNetwork({}, (), {}, chain, docker_network=NETWORK, raw_rules=())
         for step in accept_steps(LAYOUT, observed):
             if step.kind is StepKind.FORWARD_RULE:
                 added.append(f"-A {chain} {step.command}")

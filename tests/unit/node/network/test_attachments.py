@@ -8,21 +8,21 @@ from dray.model import ServiceKey
 from dray.node.network.core.attachments import (
     AttachedTask,
     Attachments,
-    adopted,
+    adopt_address,
     pack,
-    released,
+    release_address,
     unpack,
 )
 from dray.node.network.core.ipam import Allocated, allocate, empty_pool
 from dray.node.network.core.table.isolation import LocalTask
-from dray.node.network.core.table.load_balancing import HeldPort
+from dray.node.network.core.table.load_balancing import NodePort
 from tests.unit.node.network.builders import LAYOUT, task_id
 
 ADDRESS = "10.192.2.2"
 TASK = AttachedTask(
     ServiceKey("shop", "web"),
     LocalTask(ADDRESS, "02:42:0a:c0:02:02", ("shop_default",), True),
-    (HeldPort("tcp", "", 8080, 80),),
+    (NodePort("tcp", "", 8080, 80),),
 )
 
 
@@ -36,7 +36,7 @@ def attached() -> Attachments:
 
 def test_what_is_written_is_read() -> None:
     """The file holds addresses, rests, networks and ports."""
-    state = released(adopted(attached(), task_id(2), "10.192.2.5"), task_id(2), 77.5)
+    state = release_address(adopt_address(attached(), task_id(2), "10.192.2.5"), task_id(2), 77.5)
     assert state.pool.resting == {"10.192.2.5": 77.5}
     assert unpack(pack(state), LAYOUT.subnet) == state
 
@@ -54,13 +54,13 @@ def test_a_file_that_says_nothing_useful(data: bytes | None) -> None:
 def test_adopting_a_known_task_changes_nothing() -> None:
     """Its networks and ports are remembered."""
     state = attached()
-    assert adopted(state, task_id(1), ADDRESS) is state
+    assert adopt_address(state, task_id(1), ADDRESS) is state
     assert state.tasks == {task_id(1): TASK}
 
 
 def test_adopting_an_unknown_task() -> None:
     """It is on no network until it is attached; one that was remembered there has lost it."""
-    state = adopted(attached(), task_id(2), ADDRESS)
+    state = adopt_address(attached(), task_id(2), ADDRESS)
     assert set(state.tasks) == {task_id(2)}
     assert state.tasks[task_id(2)].filtered.networks == ()
-    assert adopted(state, task_id(3), "192.0.2.1") is state
+    assert adopt_address(state, task_id(3), "192.0.2.1") is state

@@ -14,8 +14,8 @@ from dray.node.gossip.core.facts.packing import pack_service, service_fact_name
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.network.balancer import Balancer
 from dray.node.network.core.attachments import AttachedTask
-from dray.node.network.core.table.isolation import LocalTask, hardware_address
-from dray.node.network.core.table.load_balancing import HeldPort, ServiceTable, service_table
+from dray.node.network.core.table.isolation import LocalTask, derive_mac_address
+from dray.node.network.core.table.load_balancing import NodePort, ServiceTable, service_table
 from dray.node.network.core.table.state import network_name
 from tests.builders import a_port
 from tests.lab.ports import free_port
@@ -24,16 +24,16 @@ from tests.unit.node.network.test_previous_table import WrittenFirewall, heard, 
 
 WEB = ServiceKey("shop", "web")
 OTHERS = ("10.192.4.3", "10.192.6.4", "10.192.8.5")
-PORT = HeldPort("tcp", "127.0.0.1", 8081, 80)
+PORT = NodePort("tcp", "127.0.0.1", 8081, 80)
 
 Change = Callable[[Balancer], None]
 
 
-def task(last: int, *networks: str, ports: tuple[HeldPort, ...] = ()) -> AttachedTask:
+def task(last: int, *networks: str, ports: tuple[NodePort, ...] = ()) -> AttachedTask:
     """Return a container of this node."""
     address = f"10.192.2.{last}"
     return AttachedTask(
-        WEB, LocalTask(address, hardware_address(address), networks, may_leave=True), ports
+        WEB, LocalTask(address, derive_mac_address(address), networks, may_leave=True), ports
     )
 
 

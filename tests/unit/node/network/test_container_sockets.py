@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from dray.errors import Unavailable
-from dray.node.network.linux.container_sockets import open_connections, served_connections
+from dray.node.network.linux.container_sockets import count_inbound_connections, open_connections
 
 HEAD = "  sl  local_address rem_address   st tx_queue rx_queue\n"
 TCP = HEAD + (
@@ -30,9 +30,9 @@ TCP6 = HEAD + (
 
 def test_who_is_connected() -> None:
     """Others' connections to ports where the container listens, by IPv4 or by sockets for both."""
-    assert served_connections([TCP]) == 1
-    assert served_connections([TCP, TCP6]) == 2
-    assert served_connections([HEAD]) == 0
+    assert count_inbound_connections([TCP]) == 1
+    assert count_inbound_connections([TCP, TCP6]) == 2
+    assert count_inbound_connections([HEAD]) == 0
 
 
 def test_a_process_tells() -> None:

@@ -16,7 +16,7 @@ from dray.model import FactView
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig
 from dray.node.network import table_writer
-from dray.node.network.balancer import SEARCH_PAUSE_MAX_S
+from dray.node.network.balancer import CONNTRACK_DELAY_MAX_S
 from dray.node.network.faults import NetworkFaults
 from dray.node.network.linux.hairpins import Hairpins
 from dray.node.network.linux.port_claims import Claims
@@ -97,7 +97,7 @@ async def test_the_table_does_not_wait_for_the_search(monkeypatch: pytest.Monkey
             await node.serve(*left)
             assert node.served() == [*left]
             assert node.searches == [{A}]
-        await node.clock.advance(SEARCH_PAUSE_MAX_S)
+        await node.clock.advance(CONNTRACK_DELAY_MAX_S)
         assert node.searches == [{A}, {B, C}]
         assert node.clock.sleeper_count == 0
 
@@ -107,7 +107,7 @@ async def test_an_address_that_is_back_keeps_connections(monkeypatch: pytest.Mon
     async with following(monkeypatch) as node:
         for left in ((B, C, D), (C, D), (B, C, D)):
             await node.serve(*left)
-        await node.clock.advance(2 * SEARCH_PAUSE_MAX_S)
+        await node.clock.advance(2 * CONNTRACK_DELAY_MAX_S)
         assert node.searches == [{A}]
 
 
@@ -119,6 +119,6 @@ async def test_a_failed_search_is_a_fault_until_one_works(monkeypatch: pytest.Mo
         await node.serve(C, D)
         assert node.faults.has("table")
         node.is_broken = False
-        await node.clock.advance(SEARCH_PAUSE_MAX_S)
+        await node.clock.advance(CONNTRACK_DELAY_MAX_S)
         assert node.searches == [{A, B}]
         assert not node.faults.has("table")

@@ -7,8 +7,8 @@ import pytest
 from dray.errors import InvalidRequest
 from dray.names import TaskId
 from dray.node.network.core.ipam import (
-    REST_MIN_S,
-    REST_S,
+    QUARANTINE_MIN_S,
+    QUARANTINE_S,
     Allocated,
     NoAddress,
     Pool,
@@ -67,10 +67,10 @@ def test_a_task_keeps_its_address() -> None:
 def test_an_address_rests_before_it_is_used_again() -> None:
     """Others are given out first; then the one that rested longest, not before its minimum."""
     pool = release(release(full(), task(3), 10.0), task(1), 11.0)
-    early = refused(pool, 9, 10.0 + REST_MIN_S - 1)
+    early = refused(pool, 9, 10.0 + QUARANTINE_MIN_S - 1)
     assert early.retryable
     assert early.retry_after_s == pytest.approx(1.0)
-    late = given(pool, 9, 11.0 + REST_MIN_S)
+    late = given(pool, 9, 11.0 + QUARANTINE_MIN_S)
     assert late.address == "10.192.0.5"  # task 3's
     assert late.address not in late.pool.resting
 
@@ -78,14 +78,14 @@ def test_an_address_rests_before_it_is_used_again() -> None:
 def test_rested_addresses_are_ordinary_again() -> None:
     """After its rest an address is found in its turn."""
     pool = release(full(), task(2), 0.0)
-    assert given(pool, 9, REST_S).address == "10.192.0.4"
+    assert given(pool, 9, QUARANTINE_S).address == "10.192.0.4"
 
 
 def test_the_search_goes_round() -> None:
     """An address that is free long since is not taken while later ones were never used."""
     pool = given(empty_pool(SMALL), 1).pool
     pool = release(pool, task(1), 0.0)
-    assert given(pool, 2, REST_S * 2).address == "10.192.0.3"
+    assert given(pool, 2, QUARANTINE_S * 2).address == "10.192.0.3"
 
 
 def test_adopting_follows_the_engine() -> None:

@@ -12,7 +12,7 @@ from dray.model import (
 )
 from dray.node.network.core.table.isolation import (
     LocalTask,
-    hardware_address,
+    derive_mac_address,
     local_entries,
     local_task,
 )
@@ -49,7 +49,7 @@ def test_full_names_and_the_way_out() -> None:
 
 def test_hardware_addresses() -> None:
     """A container's hardware address follows from its address, unless the file names one."""
-    assert hardware_address("10.192.2.255") == "02:42:0a:c0:02:ff"
+    assert derive_mac_address("10.192.2.255") == "02:42:0a:c0:02:ff"
     named = NetworkAttachment("front", mac_address="0A:00:00:00:00:01")
     assert local_task("10.192.2.9", template(named), PARTS).mac_address == "0a:00:00:00:00:01"
 

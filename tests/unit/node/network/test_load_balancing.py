@@ -15,8 +15,8 @@ from dray.model import (
     PublishMode,
 )
 from dray.node.network.core.table.load_balancing import (
-    HeldPort,
-    arranged,
+    NodePort,
+    arrange_backends,
     flow_addresses,
     host_entries,
     membership_entries,
@@ -24,7 +24,7 @@ from dray.node.network.core.table.load_balancing import (
     service_keys,
     service_table,
 )
-from dray.node.network.core.table.ruleset import PLACES_MAX, STICKY_PLACES
+from dray.node.network.core.table.ruleset import AFFINITY_BUCKETS, BACKENDS_MAX
 from dray.node.network.core.table.state import Entry, network_name
 from tests.unit.node.network.builders import LAYOUT, VIP, address, facts, view
 
@@ -50,12 +50,12 @@ def test_arrangement(
     places: tuple[str, ...], usable: tuple[str, ...], expected: tuple[str, ...]
 ) -> None:
     """Endpoints keep their places; a hole is filled by a new one, or else by the last."""
-    assert arranged(places, usable) == expected
+    assert arrange_backends(places, usable) == expected
 
 
 def test_a_service_with_an_address_and_a_port() -> None:
     """The VIP keeps the port, the published port leads to its target, on every usable endpoint."""
-    port = HeldPort("tcp", "", 8080, 80)
+    port = NodePort("tcp", "", 8080, 80)
     table = service_table(facts(), [view(1), view(2)], [port], LAYOUT)
     assert table.places == (ONE, TWO)
     assert table.entries == {
@@ -70,7 +70,7 @@ def test_a_service_with_an_address_and_a_port() -> None:
 
 def test_a_port_on_one_address() -> None:
     """A port with a host address is looked up together with it."""
-    table = service_table(facts(""), [view(1)], [HeldPort("udp", "192.0.2.7", 53, 5353)], LAYOUT)
+    table = service_table(facts(""), [view(1)], [NodePort("udp", "192.0.2.7", 53, 5353)], LAYOUT)
     assert table.entries == {
         Entry("ats", "192.0.2.7 . udp . 53"): "goto at_pick_1",
         Entry("at_0", "192.0.2.7 . udp . 53"): f"{ONE} . 5353",
@@ -86,18 +86,18 @@ def test_only_usable_endpoints_are_served() -> None:
         view(4, state=MemberState.SUSPECT),
     ]
     assert service_table(facts(), views, [], LAYOUT).places == (ONE,)
-    assert service_table(facts(), [], [HeldPort("tcp", "", 1, 1)], LAYOUT).entries == {}
+    assert service_table(facts(), [], [NodePort("tcp", "", 1, 1)], LAYOUT).entries == {}
 
 
 def test_no_more_places_than_the_limit() -> None:
     """Of a service with more endpoints than can be balanced over, so many are."""
     views = [
         replace(view(1), endpoint=replace(view(n).endpoint, address=f"10.200.{n // 250}.{n % 250}"))
-        for n in range(1, PLACES_MAX + 10)
+        for n in range(1, BACKENDS_MAX + 10)
     ]
     table = service_table(facts(), views, [], LAYOUT)
-    assert len(table.places) == PLACES_MAX
-    assert table.entries[Entry("vips", VIP)] == f"goto vip_pick_{PLACES_MAX}"
+    assert len(table.places) == BACKENDS_MAX
+    assert table.entries[Entry("vips", VIP)] == f"goto vip_pick_{BACKENDS_MAX}"
 
 
 def test_clients_stay_when_another_endpoint_goes() -> None:
@@ -106,8 +106,8 @@ def test_clients_stay_when_another_endpoint_goes() -> None:
     after = service_table(
         facts(affinity=True), [view(n) for n in range(1, 6) if n != 3], [], LAYOUT, before.places
     )
-    assert before.entries[Entry("vips", VIP)] == f"goto vip_stick_{STICKY_PLACES}"
-    buckets = [Entry(f"vip_{bucket}", VIP) for bucket in range(STICKY_PLACES)]
+    assert before.entries[Entry("vips", VIP)] == f"goto vip_stick_{AFFINITY_BUCKETS}"
+    buckets = [Entry(f"vip_{bucket}", VIP) for bucket in range(AFFINITY_BUCKETS)]
     moved = [each for each in buckets if before.entries[each] != after.entries[each]]
     assert {before.entries[each] for each in moved} == {THREE}
     shares = Counter(before.entries[each] for each in buckets)
@@ -126,12 +126,12 @@ def test_which_ports_every_node_publishes() -> None:
         PublishedPort(84, 8084, host_ip="::1"),
     )
     found = published_ports(replace(facts(), published=ports))
-    assert found == (HeldPort("tcp", "", 8080, 80), HeldPort("udp", "192.0.2.1", 53, 53))
+    assert found == (NodePort("tcp", "", 8080, 80), NodePort("udp", "192.0.2.1", 53, 53))
 
 
 def test_ports_in_host_mode() -> None:
     """Two tasks of a node that share a port are balanced; others have their own."""
-    shared, own = HeldPort("tcp", "", 8080, 80), HeldPort("tcp", "", 9090, 80)
+    shared, own = NodePort("tcp", "", 8080, 80), NodePort("tcp", "", 9090, 80)
     assert host_entries([(shared, TWO), (own, THREE), (shared, ONE)]) == {
         Entry("pubs", "tcp . 8080"): "goto pub_pick_2",
         Entry("pub_0", "tcp . 8080"): f"{ONE} . 80",
@@ -200,7 +200,7 @@ def test_containers_on_their_machines_own_stack() -> None:
     """Their address is the node's: VIPs lead to it; ports, filter and flows leave it alone."""
     near = view(1)
     far = replace(near, endpoint=replace(view(2).endpoint, address="192.0.2.2"))
-    table = service_table(facts(), [near, far], [HeldPort("tcp", "", 80, 80)], LAYOUT)
+    table = service_table(facts(), [near, far], [NodePort("tcp", "", 80, 80)], LAYOUT)
     assert table.entries[Entry("vips", VIP)] == "goto vip_pick_2"
     assert table.entries[Entry("pubs", "tcp . 80")] == "goto pub_pick_1"
     assert flow_addresses([near, far], LAYOUT) == {ONE}

@@ -8,7 +8,7 @@ from dray.errors import PeerMisbehaved
 from dray.node.network.core.observed import (
     Link,
     Route,
-    parse_ends,
+    parse_fdb,
     parse_links,
     parse_neighbours,
     parse_routes,
@@ -87,7 +87,7 @@ def test_what_leads_into_the_tunnel() -> None:
     assert parse_neighbours(neighbours) == {"10.192.4.0": "02:42:0a:c0:04:00"}
     ends = """[{"mac":"02:42:0a:c0:04:00","dst":"10.77.0.12","flags":["self"]},
         {"mac":"33:33:00:00:00:01","flags":["self"],"state":"permanent"}]"""
-    assert parse_ends(ends) == {"02:42:0a:c0:04:00": "10.77.0.12"}
+    assert parse_fdb(ends) == {"02:42:0a:c0:04:00": "10.77.0.12"}
 
 
 def test_containers_that_are_off_the_bridge() -> None:
@@ -115,7 +115,7 @@ def test_nothing_was_printed() -> None:
     """Tools print nothing at all when there is nothing."""
     assert parse_routes("") == ()
     assert parse_links("") == {}
-    assert parse_neighbours("") == parse_ends("") == {}
+    assert parse_neighbours("") == parse_fdb("") == {}
 
 
 @pytest.mark.parametrize("text", ["{", "{}", "Error: x"])

@@ -22,7 +22,7 @@ async def tested(monkeypatch: pytest.MonkeyPatch, *sizes: int) -> PeerPaths:
         async def passing(addresses, largest, size=size):
             return dict.fromkeys(addresses, size)
 
-        monkeypatch.setattr(peer_paths, "passing_sizes", passing)
+        monkeypatch.setattr(peer_paths, "probe_path_mtus", passing)
         await paths.test([PEER], 0.0)
     return paths
 

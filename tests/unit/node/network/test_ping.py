@@ -6,7 +6,7 @@ import struct
 
 import pytest
 
-from dray.node.core.icmp import echo_reply, echo_request
+from dray.node.core.icmp import echo_request, parse_echo_reply
 from dray.node.network.linux.ping import packet_sizes
 
 ADDRESSES = bytes([10, 192, 4, 1, 10, 192, 2, 1])
@@ -57,4 +57,4 @@ def test_usual_packet_sizes_are_tried() -> None:
 )
 def test_who_answered(received: bytes, who: str) -> None:
     """Only replies to our own requests count; anything else that arrives is passed over."""
-    assert echo_reply(received, 7)[0] == who
+    assert parse_echo_reply(received, 7)[0] == who

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from dray.node.interfaces import NetworkConfig, NetworkPeer
-from dray.node.network.core.observed import DockerNetwork, Link, Observed, Route
+from dray.node.network.core.observed import DockerNetwork, Link, ObservedNetwork, Route
 from dray.node.network.core.plan import SYSCTLS, Plan, StepKind, peer_steps, plan
 from tests.unit.node.network.builders import LAYOUT, node_id
 
@@ -61,7 +61,7 @@ INPUT_RULES = (
     "-d 10.192.2.1/32 -i dray-vx -p icmp -m icmp --icmp-type 8 -j ACCEPT",
 )
 DOCKER = DockerNetwork(LAYOUT.subnet, GATEWAY, "dray0", 1450, masquerades=False)
-RIGHT = Observed(
+RIGHT = ObservedNetwork(
     LINKS,
     ROUTES,
     {**SYSCTLS, "net.bridge.bridge-nf-call-iptables": "0"},
@@ -73,7 +73,7 @@ RIGHT = Observed(
 )
 
 
-def without_link(name: str) -> Observed:
+def without_link(name: str) -> ObservedNetwork:
     """Return the right state without an interface and what goes with it."""
     links = {other: link for other, link in LINKS.items() if other != name}
     routes = tuple(route for route in ROUTES if route.device != name)
@@ -82,13 +82,13 @@ def without_link(name: str) -> Observed:
     return replace(kept, neighbours=gone, ends=gone) if name == "dray-vx" else kept
 
 
-def with_link(name: str, **changes: object) -> Observed:
+def with_link(name: str, **changes: object) -> ObservedNetwork:
     """Return the right state with one interface changed."""
     changed = replace(LINKS[name], **changes)  # type: ignore[arg-type] # a test's shorthand
     return replace(RIGHT, links={**LINKS, name: changed})
 
 
-def with_routes(change: Callable[[Route], Route | None]) -> Observed:
+def with_routes(change: Callable[[Route], Route | None]) -> ObservedNetwork:
     """Return the right state with its routes changed; None leaves one out."""
     changed = (change(route) for route in ROUTES)
     return replace(RIGHT, routes=tuple(route for route in changed if route is not None))
@@ -117,7 +117,7 @@ DOCKER_CHAINS = {
 PEER_COMMAND = "route replace 10.192.4.0/23 via 10.192.4.0 dev dray-vx onlink src 10.192.2.1"
 NEIGHBOUR_COMMAND = f"neighbour replace 10.192.4.0 lladdr {HARDWARE_TWO} dev dray-vx nud permanent"
 END_COMMAND = f"fdb replace {HARDWARE_TWO} dev dray-vx dst 192.0.2.2 self permanent"
-CASES: dict[str, tuple[Observed, list[str]]] = {
+CASES: dict[str, tuple[ObservedNetwork, list[str]]] = {
     "bridge-down": (with_link("dray0", is_up=False), ["link set dray0 up"]),
     "bridge-hardware": (
         with_link("dray0", hardware="02:42:00:00:00:07"),
@@ -295,7 +295,7 @@ def test_a_tunnel_is_ours_whatever_release_describes_it(flags: dict[str, str]) -
 
 def test_a_machine_after_its_start() -> None:
     """The engine's network first; everything else is planned once the bridge is there."""
-    bare = Observed({"eth0": LINKS["eth0"]}, ROUTES[:2], {}, is_table_whole=False)
+    bare = ObservedNetwork({"eth0": LINKS["eth0"]}, ROUTES[:2], {}, is_table_whole=False)
     assert [step.kind for step in plan(CONFIG, bare).steps] == [
         StepKind.MODULE, StepKind.SYSCTL, StepKind.DOCKER_NETWORK,
     ]  # fmt: skip
@@ -344,7 +344,7 @@ def test_the_packet_size_follows_the_machines_interface() -> None:
     ids=["ipv6", "address", "route", "subnet-in-use", "name-taken"],
 )
 def test_what_a_person_has_to_do_first(
-    config: NetworkConfig, observed: Observed, said: str
+    config: NetworkConfig, observed: ObservedNetwork, said: str
 ) -> None:
     """What dray cannot or must not put right is said, and nothing is touched."""
     found = plan(config, observed)

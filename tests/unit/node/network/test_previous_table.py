@@ -14,7 +14,7 @@ from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig
 from dray.node.network.balancer import Balancer
 from dray.node.network.core.attachments import AttachedTask
-from dray.node.network.core.table.isolation import LocalTask, hardware_address
+from dray.node.network.core.table.isolation import LocalTask, derive_mac_address
 from dray.node.network.core.table.previous_table import PreviousTable
 from dray.node.network.core.table.state import Entry, TableState
 from dray.node.network.linux.firewall import Firewall
@@ -121,7 +121,7 @@ def started() -> tuple[Balancer, WrittenFirewall]:
     )
     firewall = WrittenFirewall()
     balancer = Balancer(config, firewall, Claims(), ManualClock())
-    local = LocalTask(LOCAL, hardware_address(LOCAL), ("shop_default",), may_leave=True)
+    local = LocalTask(LOCAL, derive_mac_address(LOCAL), ("shop_default",), may_leave=True)
     balancer.set_task(task_id(7), AttachedTask(ServiceKey("shop", "web"), local))
     balancer.take_over(LISTING)
     balancer.write()
@@ -187,7 +187,7 @@ def test_a_start_serves_what_was_served_but_this_nodes_dead() -> None:
     balancer, firewall = started()
     assert firewall.served() == sorted([LOCAL, REMOTE, UNHEARD])
     assert firewall.served("10.224.0.2") == []
-    new = LocalTask("10.192.2.9", hardware_address("10.192.2.9"), ("x",), may_leave=True)
+    new = LocalTask("10.192.2.9", derive_mac_address("10.192.2.9"), ("x",), may_leave=True)
     balancer.set_task(task_id(9), AttachedTask(ServiceKey("shop", "db"), new))
     balancer.write()
     assert firewall.served() == sorted([LOCAL, REMOTE, UNHEARD])

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dray.node.network.core.table.load_balancing import HeldPort, service_table
-from dray.node.network.core.table.ruleset import SKELETON_CHAINS, Layout, skeleton
+from dray.node.network.core.table.load_balancing import NodePort, service_table
+from dray.node.network.core.table.ruleset import BASE_CHAINS, Layout, skeleton
 from dray.node.network.core.table.state import ELEMENTS_PER_COMMAND, Entry, TableState
 from tests.unit.node.network.builders import LAYOUT, VIP, facts, view
 from tests.unit.node.network.nft_model import Nft
@@ -42,7 +42,7 @@ def test_one_changed_endpoint_is_one_changed_element() -> None:
 def test_nothing_changed() -> None:
     """What is as it was is not written again."""
     tables, nft = started()
-    table = service_table(facts(), [view(1)], [HeldPort("tcp", "", 80, 80)], LAYOUT)
+    table = service_table(facts(), [view(1)], [NodePort("tcp", "", 80, 80)], LAYOUT)
     tables.put("web", table.entries)
     written(tables, nft)
     tables.put("web", dict(table.entries))
@@ -68,7 +68,7 @@ def test_a_key_that_two_want() -> None:
     """The lower owner is served, both are named, and the other one inherits."""
     tables, nft = started()
     key = Entry("pub_0", "tcp . 80")
-    base = service_table(facts(), [view(1)], [HeldPort("tcp", "", 80, 80)], LAYOUT).entries
+    base = service_table(facts(), [view(1)], [NodePort("tcp", "", 80, 80)], LAYOUT).entries
     tables.put("b", {**base, key: "10.192.4.9 . 80"})
     tables.put("a", base)
     written(tables, nft)
@@ -135,7 +135,7 @@ def test_the_skeleton_holds_the_addresses_it_was_made_with() -> None:
     nft = Nft()
     text = "\n".join(skeleton(LAYOUT))
     nft.carry_out(text)
-    assert nft.chains.keys() == SKELETON_CHAINS
+    assert nft.chains.keys() == BASE_CHAINS
     assert LAYOUT.gateway == "10.192.2.1"
     assert LAYOUT.gateway_interface == "10.192.2.1/23"
     for part in ("snat to 10.192.2.1", LAYOUT.subnet, LAYOUT.range_cidr, LAYOUT.vip_range_cidr):

@@ -9,22 +9,22 @@ import psutil
 from dray.model import FaultKind
 from dray.node.resources.core.capacity import (
     DiskReading,
-    MachineReading,
+    HostReading,
     Reserve,
     capacity_of,
     disk_faults,
     reserve_of,
     usage_of,
 )
-from dray.node.resources.proc_files import find_group, read_disk, read_machine, read_task
+from dray.node.resources.proc_files import find_cgroup, read_disk, read_host_counters, read_task
 
 GIB = 1024**3
 DISK = DiskReading("/var/lib/docker", 100 * GIB, 40 * GIB, 1_000_000, 500_000)
 
 
-def a_reading(at_s: float = 10.0, busy_s: float = 5.0) -> MachineReading:
+def a_reading(at_s: float = 10.0, busy_s: float = 5.0) -> HostReading:
     """Return a reading of a machine with 4 CPUs and 16 GiB."""
-    return MachineReading(at_s, 4, busy_s, 16 * GIB, 12 * GIB, 200, 32_768, DISK)
+    return HostReading(at_s, 4, busy_s, 16 * GIB, 12 * GIB, 200, 32_768, DISK)
 
 
 def test_capacity_is_what_is_left_of_the_machine() -> None:
@@ -61,7 +61,7 @@ def test_disks_that_run_short_are_faults_with_the_next_step() -> None:
 
 def test_the_machine_and_a_process_can_be_read() -> None:
     """Figures of this very machine and process are plausible; what is gone has none."""
-    reading = read_machine("", 1.0)
+    reading = read_host_counters("", 1.0)
     assert reading.memory_total_bytes == psutil.virtual_memory().total
     assert reading.memory_total_bytes > reading.memory_available_bytes > 0
     assert reading.cpus == psutil.cpu_count()
@@ -71,8 +71,8 @@ def test_the_machine_and_a_process_can_be_read() -> None:
     assert reading.pids > 0
     assert reading.engine_disk.total_bytes > 0
     assert read_disk("/absent/path").total_bytes == 0
-    assert find_group(2**22 + 1) is None
-    group = find_group(os.getpid())
+    assert find_cgroup(2**22 + 1) is None
+    group = find_cgroup(os.getpid())
     assert group is not None
     found = read_task(group, 1.0)
     assert found is None or found.memory_bytes >= 0

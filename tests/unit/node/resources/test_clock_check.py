@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.node.resources.core.clock_check import OFF_MAX_S, WAY_MAX_S, ClockCheck
+from dray.node.resources.core.clock_check import SKEW_MAX_S, TRANSIT_MAX_S, ClockCheck
 
 NOW_UNIX_S = 1_700_000_000.0
 
@@ -15,7 +15,7 @@ def test_an_answer_shows_how_far_the_clock_is_off(off_s: float) -> None:
     check = ClockCheck()
     check.heard(NOW_UNIX_S, at_s=100.2, asked_at_s=100.0)
     fault = check.fault(100.2, NOW_UNIX_S + off_s)
-    if abs(off_s) <= OFF_MAX_S:
+    if abs(off_s) <= SKEW_MAX_S:
         assert fault == ""
     else:
         assert ("behind" if off_s < 0 else "ahead of") in fault
@@ -29,7 +29,7 @@ def test_a_slow_answer_is_no_fault_but_a_later_one_may_be() -> None:
     assert check.fault(130.0, NOW_UNIX_S + 30.0) == ""
     check.heard(NOW_UNIX_S + 40.0, at_s=140.0)
     assert check.fault(140.0, NOW_UNIX_S + 40.0) == ""
-    assert "ahead" in check.fault(140.0, NOW_UNIX_S + 40.0 + OFF_MAX_S + WAY_MAX_S + 1.0)
+    assert "ahead" in check.fault(140.0, NOW_UNIX_S + 40.0 + SKEW_MAX_S + TRANSIT_MAX_S + 1.0)
 
 
 def test_a_clock_that_is_set_meanwhile_shows_without_a_message() -> None:

@@ -14,7 +14,7 @@ from dray.log import get_logger
 from dray.model import FaultKind
 from dray.node.agent.faults import Faults
 from dray.node.resources.core.capacity import DiskReading
-from dray.node.resources.monitor import MachineMonitor
+from dray.node.resources.monitor import HostMonitor
 from dray.node.resources.proc_files import ProcessGroup, TaskReading
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine
@@ -28,11 +28,11 @@ def engine() -> FakeEngine:
     return FakeEngine(lambda: 1_700_000_000.0)
 
 
-def a_watch(engine: FakeEngine, folder: Path) -> tuple[MachineMonitor, Faults]:
+def a_watch(engine: FakeEngine, folder: Path) -> tuple[HostMonitor, Faults]:
     """Return who watches a machine, and what it has told."""
     clock = SystemClock()
     faults = Faults(clock, get_logger("faults"))
-    return MachineMonitor(FakeRuntime(engine), dict, faults, clock, folder), faults
+    return HostMonitor(FakeRuntime(engine), dict, faults, clock, folder), faults
 
 
 def told(faults: Faults) -> dict[FaultKind, str]:
@@ -46,12 +46,12 @@ async def test_an_engine_whose_restart_would_end_containers_is_a_fault(
     """Without live-restore the message says what to set and where; with it the fault is over."""
     watch, faults = a_watch(engine, tmp_path)
     engine.live_restore = False
-    await watch.look_at_engine()
+    await watch.refresh_engine_info()
     message = told(faults)[FaultKind.LIVE_RESTORE_OFF]
     assert '"live-restore": true' in message
     assert "daemon.json" in message
     engine.live_restore = True
-    await watch.look_at_engine()
+    await watch.refresh_engine_info()
     assert told(faults) == {}
 
 
@@ -60,16 +60,16 @@ async def test_an_engine_that_is_away_is_a_fault_and_no_more(
 ) -> None:
     """What was known of it stays; it is over when the engine answers."""
     watch, faults = a_watch(engine, tmp_path)
-    await watch.look_at_engine()
+    await watch.refresh_engine_info()
     before = watch.engine
     assert before is not None
     engine.go_away()
-    await watch.look_at_engine()
+    await watch.refresh_engine_info()
     assert told(faults).keys() == {FaultKind.DOCKER_AWAY}
     assert "containers keep running" in told(faults)[FaultKind.DOCKER_AWAY]
     assert watch.engine == before
     engine.come_back()
-    await watch.look_at_engine()
+    await watch.refresh_engine_info()
     assert told(faults) == {}
 
 
@@ -87,7 +87,7 @@ async def test_a_full_disk_of_images_is_a_fault_wherever_it_is(
     monkeypatch.setattr("dray.node.resources.monitor.read_disk", read)
     monkeypatch.setattr("dray.node.resources.monitor.containerd_folder", lambda: "/images")
     watch, faults = a_watch(engine, tmp_path)
-    await watch.look_at_engine()
+    await watch.refresh_engine_info()
     await watch.measure()
     assert FaultKind.DISK_FULL not in told(faults)
     assert watch.engine is not None
@@ -109,9 +109,9 @@ async def test_what_a_task_uses_is_kept_by_its_slot(
         return cast("ProcessGroup", SimpleNamespace(pid=0))
 
     monkeypatch.setattr("dray.node.resources.monitor.read_task", lambda *_: next(readings))
-    monkeypatch.setattr(MachineMonitor, "_find_group", found)
+    monkeypatch.setattr(HostMonitor, "_find_group", found)
     clock, slot = SystemClock(), a_slot(1)
-    watch = MachineMonitor(
+    watch = HostMonitor(
         FakeRuntime(engine),
         lambda: {task_id(1): "container"},
         Faults(clock, get_logger("faults")),

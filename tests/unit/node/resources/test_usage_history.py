@@ -7,15 +7,17 @@ import tracemalloc
 import pytest
 
 from dray.model import SlotKey
-from dray.node.resources.core.usage_history import SLOTS_MAX, STEP_S, RecentUsage, Used
+from dray.node.resources.core.usage_history import SLOTS_MAX, STEP_S, RecentUsage, UsageSample
 from dray.views import UsageQuery
 
 WEB, DB = SlotKey("shop", "web", 1), SlotKey("shop", "db", 1)
-MACHINE = Used(900, 3 << 30)
+MACHINE = UsageSample(900, 3 << 30)
 EVERY_S = 5
 
 
-def used_for(recent: RecentUsage, begin: int, minutes: int, slots: dict[SlotKey, Used]) -> int:
+def used_for(
+    recent: RecentUsage, begin: int, minutes: int, slots: dict[SlotKey, UsageSample]
+) -> int:
     """Take samples for so many minutes; return when the next one begins."""
     end = begin + minutes * int(STEP_S)
     for now_s in range(begin, end, EVERY_S):
@@ -26,8 +28,10 @@ def used_for(recent: RecentUsage, begin: int, minutes: int, slots: dict[SlotKey,
 def test_a_minute_is_an_average_and_the_newest_has_not_ended() -> None:
     """What the machine has received is the sum of its slots."""
     recent = RecentUsage()
-    end = used_for(recent, 0, 2, {WEB: Used(500, 64 << 20, 70_000, 900, 2_500), DB: Used(20)})
-    recent.note(float(end), MACHINE, {WEB: Used(100)})
+    end = used_for(
+        recent, 0, 2, {WEB: UsageSample(500, 64 << 20, 70_000, 900, 2_500), DB: UsageSample(20)}
+    )
+    recent.note(float(end), MACHINE, {WEB: UsageSample(100)})
     found = recent.history(UsageQuery("shop", "web"))
     assert found.machine.cpu_millis == (900, 900, 900)
     assert found.machine.received_bytes == (69_952, 69_952, 0)  # a thousandth is left out
@@ -42,7 +46,7 @@ def test_a_minute_is_an_average_and_the_newest_has_not_ended() -> None:
 def test_what_has_ended_is_kept_for_an_hour() -> None:
     """A new task of the slot goes on where the last one ended."""
     recent = RecentUsage()
-    end = used_for(recent, 0, 1, {WEB: Used(500)})
+    end = used_for(recent, 0, 1, {WEB: UsageSample(500)})
     end = used_for(recent, end, 58, {})
     (web,) = recent.history(UsageQuery("shop")).slots
     assert (len(web.used.cpu_millis), web.used.cpu_millis[0]) == (59, 500)
@@ -62,7 +66,7 @@ def test_pauses_are_gaps() -> None:
 def test_numbers_are_exact_to_a_thousandth(number: int) -> None:
     """Small ones are exact."""
     recent = RecentUsage()
-    used_for(recent, 0, 1, {WEB: Used(number)})
+    used_for(recent, 0, 1, {WEB: UsageSample(number)})
     recent.note(STEP_S, MACHINE, {})
     (web,) = recent.history(UsageQuery("shop")).slots
     kept = web.used.cpu_millis[0]
@@ -73,7 +77,7 @@ def test_numbers_are_exact_to_a_thousandth(number: int) -> None:
 def test_what_cannot_be_is_nothing() -> None:
     """The daemon goes on, whatever the kernel's counters say."""
     recent = RecentUsage()
-    used_for(recent, 0, 1, {WEB: Used(-5, 1 << 45)})
+    used_for(recent, 0, 1, {WEB: UsageSample(-5, 1 << 45)})
     recent.note(STEP_S, MACHINE, {})
     (web,) = recent.history(UsageQuery("shop")).slots
     assert web.used.cpu_millis[0] == 0
@@ -88,7 +92,7 @@ def test_an_hour_of_a_slot_takes_less_than_a_kilobyte() -> None:
     try:
         now_s = 0
         for part in range(0, len(slots), SLOTS_MAX // 4):
-            running = dict.fromkeys(slots[part : part + SLOTS_MAX // 4], Used(1))
+            running = dict.fromkeys(slots[part : part + SLOTS_MAX // 4], UsageSample(1))
             now_s = used_for(recent, now_s, 1, running)
         recent.note(float(now_s), MACHINE, {})
         size, _ = tracemalloc.get_traced_memory()

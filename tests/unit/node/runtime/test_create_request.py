@@ -28,7 +28,7 @@ from dray.model import (
     VolumeOptions,
 )
 from dray.node.runtime.docker.core.create_request import (
-    HONOURED_ELSEWHERE,
+    HANDLED_ELSEWHERE,
     CreateBody,
     create_body,
     identity_from_labels,
@@ -129,9 +129,9 @@ def test_no_field_is_forgotten() -> None:
     """Every field of the request has a row, or is honoured by somebody who is named."""
     paths = set(_request_paths())
     assert len(paths) > 90
-    covered = {row.path for row in ROWS} | set(HONOURED_ELSEWHERE)
+    covered = {row.path for row in ROWS} | set(HANDLED_ELSEWHERE)
     assert paths - covered == set()
-    assert set(HONOURED_ELSEWHERE) <= paths
+    assert set(HANDLED_ELSEWHERE) <= paths
 
 
 def test_what_is_honoured_elsewhere_changes_nothing_here() -> None:

@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 
 from dray.errors import DeadlineExceeded
-from dray.node.runtime.docker.adapter import STUCK_MAX, DockerRuntime, slow_calls
+from dray.node.runtime.docker.adapter import STUCK_MAX, DockerRuntime, slow_call_limit
 from dray.node.runtime.docker.client import EngineClient, EngineRefusal
 
 
 @pytest.mark.parametrize(("cores", "calls"), [(1, 3), (2, 3), (3, 4), (4, 5), (11, 12), (64, 12)])
 def test_starts_at_once_go_by_the_cores(cores: int, calls: int) -> None:
     """One for each core and one to spare, within limits."""
-    assert slow_calls(cores) == calls
+    assert slow_call_limit(cores) == calls
 
 
 async def test_a_few_starts_that_hang_hold_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -23,12 +23,12 @@ async def test_a_few_starts_that_hang_hold_up_no_other(monkeypatch: pytest.Monke
     monkeypatch.setattr("os.cpu_count", lambda: 2)
     runtime = DockerRuntime(Path("/nowhere"), answer_timeout_s=0.6)
     async with contextlib.AsyncExitStack() as hanging:
-        for _ in range(slow_calls(2) + STUCK_MAX):
+        for _ in range(slow_call_limit(2) + STUCK_MAX):
             await hanging.enter_async_context(runtime._room())
         with pytest.raises(DeadlineExceeded, match="busy starting"):
             await hanging.enter_async_context(runtime._room())
     async with contextlib.AsyncExitStack() as others:
-        for _ in range(slow_calls(2)):
+        for _ in range(slow_call_limit(2)):
             await others.enter_async_context(runtime._room())
         assert runtime._slow.locked()
     await runtime.close()

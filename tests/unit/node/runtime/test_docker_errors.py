@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.node.runtime.docker.core.errors import MESSAGE_LENGTH_MAX, refused, refused_pull
+from dray.node.runtime.docker.core.errors import MESSAGE_LENGTH_MAX, classify_pull_error, refused
 from dray.node.runtime.interface import Refusal
 
 OCI = "failed to create shim task: OCI runtime create failed: runc create failed: "
@@ -148,7 +148,7 @@ def test_a_sentence_about_a_container(
 @pytest.mark.parametrize(("status", "text", "refusal", "retryable"), [*PULL_SAID, *CONTAINERD_SAID])
 def test_a_sentence_about_a_pull(status: int, text: str, refusal: Refusal, retryable: bool) -> None:
     """What registries say is told apart: not there, not allowed, not reached."""
-    found = refused_pull(status, text)
+    found = classify_pull_error(status, text)
     assert (found.refusal, found.retryable) == (refusal, retryable)
 
 

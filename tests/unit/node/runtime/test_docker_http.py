@@ -13,7 +13,7 @@ import pytest
 from dray.errors import PeerMisbehaved, Unavailable
 from dray.node.runtime.docker.client import EngineClient
 from dray.node.runtime.docker.http import PIECE_BYTES_MAX, EngineSocket, EngineStream
-from dray.node.runtime.docker.streams import framed_lines, terminal_lines, wanted_lines
+from dray.node.runtime.docker.streams import filter_by_time, framed_lines, terminal_lines
 from dray.node.runtime.interface import LogQuery, LogStream
 
 STAMPS = tuple(f"2024-01-01T00:00:00.00000000{n}Z ".encode() for n in range(1, 6))
@@ -153,7 +153,7 @@ async def test_since_is_exclusive_and_until_inclusive() -> None:
     data = b"".join(frame(1, stamp + b"a\n") for stamp in STAMPS)
 
     async def times(query: LogQuery) -> list[int]:
-        lines = wanted_lines(framed_lines(stream(data)), query)
+        lines = filter_by_time(framed_lines(stream(data)), query)
         return [line.unix_ns - NS async for line in lines]
 
     assert await times(LogQuery(since_unix_ns=NS + 3)) == [4, 5]

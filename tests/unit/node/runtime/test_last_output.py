@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from dray.node.runtime.core.last_output import OUTPUT_LENGTH_MAX, check_failure, last_output
+from dray.node.runtime.core.last_output import (
+    OUTPUT_LENGTH_MAX,
+    describe_check_failure,
+    last_output,
+)
 
 
 @pytest.mark.parametrize(
@@ -35,13 +39,13 @@ def test_the_end_of_long_output_is_kept() -> None:
 
 def test_what_the_engine_says_of_a_check_keeps_its_begin() -> None:
     """It says first what was wrong, and then what the check wrote until then."""
-    why = check_failure(-1, "Health check exceeded timeout (3s): " + "x" * 4_096)
+    why = describe_check_failure(-1, "Health check exceeded timeout (3s): " + "x" * 4_096)
     assert why.startswith("Health check exceeded timeout (3s): xxx")
     assert len(why) == OUTPUT_LENGTH_MAX
     missing = 'OCI runtime exec failed: exec: "wget": executable file not found in $PATH'
-    assert check_failure(-1, f"{missing}: unknown") == missing
+    assert describe_check_failure(-1, f"{missing}: unknown") == missing
 
 
 def test_a_check_without_output_has_an_exit_code() -> None:
     """That is all that is known."""
-    assert check_failure(1, "\n") == "exit code 1"
+    assert describe_check_failure(1, "\n") == "exit code 1"

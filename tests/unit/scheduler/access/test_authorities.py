@@ -10,9 +10,9 @@ from dray.access.authority import Authority
 from dray.errors import FailedPrecondition
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import RequestId
-from dray.scheduler.access.core.authorities import in_use, outdated
-from dray.scheduler.api.writes.core.cluster import authorities
-from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.access.core.ca_rotation import active_cas, find_old_ca_dependents
+from dray.scheduler.api.writes.core.cluster import ca_rotation
+from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.store.core.keys import AUTHORITY
 from dray.scheduler.store.core.records import AuthorityRecord, SigningKey
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -23,9 +23,9 @@ OF_STORE = SigningKey(Authority.new(0.0).pem)
 SECOND = SigningKey(Authority.new(0.0).pem, created_unix_s=1_000.0)
 
 
-def at(now_unix_s: float) -> Call:
+def at(now_unix_s: float) -> WriteContext:
     """Return a call at some time."""
-    return Call(RequestId(an_id(3)), now_unix_s)
+    return WriteContext(RequestId(an_id(3)), now_unix_s)
 
 
 def stored() -> Snapshot:
@@ -40,28 +40,30 @@ def stored() -> Snapshot:
 
 def test_a_new_authority_signs_when_all_schedulers_know_it() -> None:
     """Until then it is accepted already; the first one of a cluster signs at once."""
-    made = authorities.replace(stored(), SECOND, OF_STORE, at(1_000.0)).after
+    made = ca_rotation.replace(stored(), SECOND, OF_STORE, at(1_000.0)).after
     assert made.authority is not None
     assert made.authority.cluster == (SECOND, FIRST)
-    assert in_use(made.authority, 1_009.0) == (FIRST,)
-    assert in_use(made.authority, 1_010.0) == (SECOND, FIRST)
-    assert in_use(AuthorityRecord((SECOND,)), 0.0) == (SECOND,)
-    assert outdated(made, {}, 1_009.0) == outdated(stored(), {}, 1_010.0)
+    assert active_cas(made.authority, 1_009.0) == (FIRST,)
+    assert active_cas(made.authority, 1_010.0) == (SECOND, FIRST)
+    assert active_cas(AuthorityRecord((SECOND,)), 0.0) == (SECOND,)
+    assert find_old_ca_dependents(made, {}, 1_009.0) == find_old_ca_dependents(
+        stored(), {}, 1_010.0
+    )
 
 
 def test_the_older_ones_go_when_it_signs() -> None:
     """Not before, whatever is asked for; repeating it is harmless."""
-    made = authorities.replace(stored(), SECOND, OF_STORE, at(1_000.0)).after
+    made = ca_rotation.replace(stored(), SECOND, OF_STORE, at(1_000.0)).after
     with pytest.raises(FailedPrecondition, match="does not sign yet") as early:
-        authorities.retire(made, {}, at(1_009.0), caller="", force=True)
+        ca_rotation.retire(made, {}, at(1_009.0), caller="", force=True)
     assert early.value.retryable
-    last = authorities.retire(made, {}, at(1_010.0), caller="", force=False).after
+    last = ca_rotation.retire(made, {}, at(1_010.0), caller="", force=False).after
     assert last.authority == AuthorityRecord((SECOND,))
-    assert authorities.retire(last, {}, at(1_011.0), caller="", force=False).after == last
+    assert ca_rotation.retire(last, {}, at(1_011.0), caller="", force=False).after == last
 
 
 def test_there_is_a_limit() -> None:
     """Each one is checked at every handshake."""
     many = replace(stored(), authority=AuthorityRecord((FIRST,) * 8))
     with pytest.raises(FailedPrecondition, match="8 authorities already"):
-        authorities.replace(many, SECOND, OF_STORE, at(1_000.0))
+        ca_rotation.replace(many, SECOND, OF_STORE, at(1_000.0))

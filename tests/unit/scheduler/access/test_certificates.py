@@ -6,9 +6,14 @@ import secrets
 
 import pytest
 
-from dray.access.authority import CERTIFICATE_S, SERVER_RENEWED_S, Authority, life_of
+from dray.access.authority import (
+    CERTIFICATE_VALIDITY_S,
+    SERVER_RENEWAL_INTERVAL_S,
+    Authority,
+    validity_of,
+)
 from dray.names import SchedulerId
-from dray.scheduler.access.certificates import Certificates, sealed
+from dray.scheduler.access.certificates import Certificates, encrypt_ca
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.store.core.records import AuthorityRecord
 from tests.builders import an_id
@@ -18,17 +23,17 @@ BEGAN_S = 1_700_000_000.0
 
 @pytest.mark.parametrize(
     ("life_s", "renewed_s"),
-    [(CERTIFICATE_S, SERVER_RENEWED_S), (60.0, 20.0)],
+    [(CERTIFICATE_VALIDITY_S, SERVER_RENEWAL_INTERVAL_S), (60.0, 20.0)],
     ids=["usual", "short-lived"],
 )
 def test_a_scheduler_renews_its_own(life_s: float, renewed_s: float) -> None:
     """Once a day, or as soon as a third of a shorter life is over; both sides show the new one."""
     now_s = BEGAN_S
     sealer = Sealer(b"s" * KEY_BYTES, secrets.token_bytes)
-    record = AuthorityRecord((sealed(Authority.new(now_s), sealer, now_s),), ())
+    record = AuthorityRecord((encrypt_ca(Authority.new(now_s), sealer, now_s),), ())
     made = Certificates(SchedulerId(an_id(1)), sealer, lambda: now_s, record, life_s)
     first = made.serving().cert
-    assert life_of(first).length_s == life_s
+    assert validity_of(first).length_s == life_s
     for later_s, is_new in ((renewed_s - 1.0, False), (renewed_s, True)):
         now_s = BEGAN_S + later_s
         made.follow(record, {})
@@ -41,9 +46,9 @@ def test_its_certificate_is_valid_once_the_clock_is_corrected(error_days: int) -
     """The one that it made while the clock was wrong is replaced at once."""
     now_s = BEGAN_S
     sealer = Sealer(b"s" * KEY_BYTES, secrets.token_bytes)
-    record = AuthorityRecord((sealed(Authority.new(now_s), sealer, now_s),), ())
+    record = AuthorityRecord((encrypt_ca(Authority.new(now_s), sealer, now_s),), ())
     made = Certificates(SchedulerId(an_id(1)), sealer, lambda: now_s, record)
     for time_s in (BEGAN_S + error_days * 86_400.0, BEGAN_S + 40.0):
         now_s = time_s
         made.follow(record, {})
-    assert life_of(made.serving().cert).covers(now_s)
+    assert validity_of(made.serving().cert).covers(now_s)

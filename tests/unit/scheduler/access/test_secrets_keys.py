@@ -10,17 +10,23 @@ import pytest
 from dray.errors import FailedPrecondition
 from dray.model import ClusterRecord, ContentKind, ContentRef, StoreRevision
 from dray.names import RequestId, SchedulerId
-from dray.scheduler.access.core.secrets_keys import begun, first_record, keys_of, lacking, left
+from dray.scheduler.access.core.secrets_keys import (
+    activate_newest_key,
+    first_record,
+    resolve_keys,
+    schedulers_missing_key,
+    values_with_old_key,
+)
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer, number_of
 from dray.scheduler.api.writes.core.cluster.secrets_keys import retire, rotate
-from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.store.core.records import ContentRecord, SchedulerRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import CLUSTER_ID, an_id
 
 OLD, NEW, NEWEST = (letter * KEY_BYTES for letter in (b"a", b"b", b"c"))
 ONE, TWO = SchedulerId(an_id(1)), SchedulerId(an_id(2))
-CALL = Call(RequestId(an_id(3)), 1_000.0)
+CALL = WriteContext(RequestId(an_id(3)), 1_000.0)
 SECRET = ContentRecord(ContentRef(ContentKind.SECRET, "token", digest=b"d" * 32), b"hunter2")
 
 
@@ -52,18 +58,18 @@ def test_each_step_leaves_everything_readable() -> None:
     made = rotate(stored(OLD), sealer(OLD), NEW, CALL).after
     assert made.sealing is not None
     for file in (OLD, OLD + NEW):
-        assert keys_of(made.sealing, file) == OLD + NEW
-    assert lacking(made) == ("10.0.0.1:1", "10.0.0.2:1")
-    assert begun(told(made, ONE)) is None
+        assert resolve_keys(made.sealing, file) == OLD + NEW
+    assert schedulers_missing_key(made) == ("10.0.0.1:1", "10.0.0.2:1")
+    assert activate_newest_key(told(made, ONE)) is None
 
-    record = begun(told(made, TWO, ONE))
+    record = activate_newest_key(told(made, TWO, ONE))
     assert record is not None
     for file in (OLD, OLD + NEW, NEW + OLD):
-        found = sealer(keys_of(record, file))
+        found = sealer(resolve_keys(record, file))
         assert found.keys == NEW + OLD
         assert found.open(by_old).content == found.open(by_new).content == b"hunter2"
     sealing = replace(made, sealing=record)
-    assert left(sealing, record) == ("secret",)
+    assert values_with_old_key(sealing, record) == ("secret",)
     with pytest.raises(
         FailedPrecondition, match="1 values are still encrypted with an older key, such as secret"
     ):
@@ -72,26 +78,30 @@ def test_each_step_leaves_everything_readable() -> None:
     last = retire(replace(sealing, sealed_by={"secret": number_of(NEW)}), sealer(NEW, OLD)).after
     assert last.sealing is not None
     for file in (NEW + OLD, NEW):
-        assert keys_of(last.sealing, file) == NEW
+        assert resolve_keys(last.sealing, file) == NEW
     with pytest.raises(FailedPrecondition, match="while this scheduler was away"):
-        keys_of(last.sealing, OLD)
+        resolve_keys(last.sealing, OLD)
 
 
 def test_a_key_that_was_replaced_by_hand_has_values_left() -> None:
     """The first in the file counts; nothing is in the store about it."""
     record = first_record(sealer(NEW, OLD))
-    assert left(stored(OLD), record) == ("secret",)
-    assert left(stored(NEW), record) == left(stored(NEWEST), record) == ()
+    assert values_with_old_key(stored(OLD), record) == ("secret",)
+    assert (
+        values_with_old_key(stored(NEW), record)
+        == values_with_old_key(stored(NEWEST), record)
+        == ()
+    )
 
 
 def test_one_who_was_away_for_several_replacements_opens_the_chain() -> None:
     """Each key is sealed with the one before it."""
     made = rotate(stored(OLD), sealer(OLD), NEW, CALL).after
-    record = begun(told(made, ONE, TWO))
+    record = activate_newest_key(told(made, ONE, TWO))
     made = rotate(replace(made, sealing=record), sealer(NEW, OLD), NEWEST, CALL).after
-    record = begun(told(made, ONE, TWO))
+    record = activate_newest_key(told(made, ONE, TWO))
     assert record is not None
-    assert keys_of(record, OLD) == NEWEST + NEW + OLD
+    assert resolve_keys(record, OLD) == NEWEST + NEW + OLD
 
 
 def test_a_replacement_waits_for_the_one_before() -> None:
@@ -110,7 +120,7 @@ def test_a_replacement_waits_for_the_one_before() -> None:
 def test_the_old_key_stays_while_a_manager_is_off() -> None:
     """It would come back with that one alone, and could open nothing."""
     made = rotate(stored(OLD), sealer(OLD), NEW, CALL).after
-    record = begun(told(made, ONE, TWO))
+    record = activate_newest_key(told(made, ONE, TWO))
     sealing = replace(made, sealing=record, sealed_by={"secret": number_of(NEW)})
     with pytest.raises(FailedPrecondition, match=r"no scheduler is running on 10\.0\.0\.3, "):
         retire(sealing, sealer(NEW, OLD), ["10.0.0.1", "10.0.0.3", "10.0.0.2"])

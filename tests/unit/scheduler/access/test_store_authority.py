@@ -10,9 +10,14 @@ from dray.access.authority import Authority
 from dray.errors import FailedPrecondition
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import RequestId, SchedulerId
-from dray.scheduler.access.core.store_authority import Held, behind, has_turn, store_ids
-from dray.scheduler.api.writes.core.cluster import authorities
-from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.access.core.etcd_ca_rotation import (
+    EtcdTlsState,
+    etcd_ca_ids,
+    is_next_to_restart,
+    managers_on_old_ca,
+)
+from dray.scheduler.api.writes.core.cluster import ca_rotation
+from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.store.core.keys import AUTHORITY
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord, SigningKey
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -21,11 +26,11 @@ from tests.builders import CLUSTER_ID, an_id
 OF_CLUSTER, OLD, NEW = (SigningKey(Authority.new(0.0).pem) for _ in range(3))
 IDS = [SchedulerId(an_id(number)) for number in (1, 2, 3)]
 ADDRESSES = tuple(f"192.0.2.{number}:7400" for number in (1, 2, 3))
-OLD_ID, NEW_ID = (store_ids(AuthorityRecord(store=(each,)))[0] for each in (OLD, NEW))
-CALL = Call(RequestId(an_id(9)), 1_000.0)
+OLD_ID, NEW_ID = (etcd_ca_ids(AuthorityRecord(store=(each,)))[0] for each in (OLD, NEW))
+CALL = WriteContext(RequestId(an_id(9)), 1_000.0)
 
 
-def stored(*held: Held | None) -> Snapshot:
+def stored(*held: EtcdTlsState | None) -> Snapshot:
     """Return a cluster whose managers say what their etcd has; None: they are an older release."""
     entries = [
         SchedulerRecord(each, address) for each, address in zip(IDS, ADDRESSES, strict=False)
@@ -44,69 +49,71 @@ def stored(*held: Held | None) -> Snapshot:
 
 def replaced(snapshot: Snapshot) -> Snapshot:
     """Return the cluster with a new authority of both kinds."""
-    return authorities.replace(snapshot, OF_CLUSTER, NEW, CALL).after
+    return ca_rotation.replace(snapshot, OF_CLUSTER, NEW, CALL).after
 
 
-def saying(snapshot: Snapshot, *held: Held) -> Snapshot:
+def saying(snapshot: Snapshot, *held: EtcdTlsState) -> Snapshot:
     """Let managers say something else."""
     return replace(snapshot, schedulers=stored(*held).schedulers)
 
 
 def test_the_old_one_goes_when_every_manager_shows_the_new_one() -> None:
     """A server that is away would not be let in again; people may want that all the same."""
-    old, new = Held(OLD_ID, (OLD_ID,)), Held(NEW_ID, (OLD_ID,))
+    old, new = EtcdTlsState(OLD_ID, (OLD_ID,)), EtcdTlsState(NEW_ID, (OLD_ID,))
     made = replaced(stored(old, old, old))
     assert made.authority is not None
     assert made.authority.store == (NEW, OLD)
-    assert behind(made) == ADDRESSES
+    assert managers_on_old_ca(made) == ADDRESSES
     late = saying(made, new, old, new)
     with pytest.raises(FailedPrecondition, match=ADDRESSES[1]):
-        authorities.retire(late, {}, CALL, caller="", force=False)
+        ca_rotation.retire(late, {}, CALL, caller="", force=False)
     ready = saying(made, new, new, new)
-    assert behind(ready) == ()
+    assert managers_on_old_ca(ready) == ()
     with pytest.raises(FailedPrecondition, match=r"192\.0\.2\.9:7404"):
-        authorities.retire(ready, {}, CALL, caller="", away=("192.0.2.9:7404",), force=False)
+        ca_rotation.retire(ready, {}, CALL, caller="", away=("192.0.2.9:7404",), force=False)
     for snapshot in (ready, late):
-        last = authorities.retire(snapshot, {}, CALL, caller="", force=True).after
+        last = ca_rotation.retire(snapshot, {}, CALL, caller="", force=True).after
         assert last.authority == AuthorityRecord((OF_CLUSTER,), (NEW,))
 
 
 def test_servers_start_again_one_after_the_other() -> None:
     """None does before the old authority ends, nor while one before it has not come back."""
-    old, new = Held(NEW_ID, (OLD_ID,)), Held(NEW_ID, (NEW_ID,))
+    old, new = EtcdTlsState(NEW_ID, (OLD_ID,)), EtcdTlsState(NEW_ID, (NEW_ID,))
     made = replaced(stored(old, old, old))
-    assert not any(has_turn(made, each) for each in IDS)
-    last = authorities.retire(made, {}, CALL, caller="", force=False).after
+    assert not any(is_next_to_restart(made, each) for each in IDS)
+    last = ca_rotation.retire(made, {}, CALL, caller="", force=False).after
 
-    def turns(*held: Held) -> list[bool]:
-        return [has_turn(saying(last, *held), each) for each in IDS]
+    def turns(*held: EtcdTlsState) -> list[bool]:
+        return [is_next_to_restart(saying(last, *held), each) for each in IDS]
 
     assert turns(old, old, old) == [True, False, False]
     assert turns(new, old, old) == [False, True, False]
-    assert turns(new, Held("", ()), old) == [False, False, False], "it is just starting"
+    assert turns(new, EtcdTlsState("", ()), old) == [False, False, False], "it is just starting"
     assert turns(new, new, old) == [False, False, True]
     assert turns(new, new, new) == [False, False, False]
 
 
 def test_older_releases_keep_the_authority_of_etcd() -> None:
     """That of machines and people is replaced all the same, and the reply names them."""
-    draft = authorities.replace(stored(Held(OLD_ID, (OLD_ID,)), None), OF_CLUSTER, NEW, CALL)
+    draft = ca_rotation.replace(
+        stored(EtcdTlsState(OLD_ID, (OLD_ID,)), None), OF_CLUSTER, NEW, CALL
+    )
     assert draft.after.authority == AuthorityRecord((OF_CLUSTER, OF_CLUSTER), (OLD,))
     assert draft.reply.managers == (ADDRESSES[1],)
 
 
 def test_the_next_one_waits_for_servers_that_still_forget_the_last() -> None:
     """What it signs is endorsed by stored ones alone, and such a server trusts none of them."""
-    waiting, done = Held(NEW_ID, (OLD_ID,)), Held(NEW_ID, (NEW_ID,))
+    waiting, done = EtcdTlsState(NEW_ID, (OLD_ID,)), EtcdTlsState(NEW_ID, (NEW_ID,))
     made = replaced(stored(waiting, waiting, waiting))
-    last = authorities.retire(made, {}, CALL, caller="", force=True).after
+    last = ca_rotation.retire(made, {}, CALL, caller="", force=True).after
     newest = SigningKey(Authority.new(0.0).pem)
     for held, hindered in (
         ((waiting, waiting, waiting), ADDRESSES),
         ((done, waiting, done), ADDRESSES[1:2]),
         ((done, done, done), ()),
     ):
-        draft = authorities.replace(saying(last, *held), OF_CLUSTER, newest, CALL)
+        draft = ca_rotation.replace(saying(last, *held), OF_CLUSTER, newest, CALL)
         assert draft.reply.managers == hindered
         assert draft.after.authority is not None
         assert draft.after.authority.store == ((NEW,) if hindered else (newest, NEW))

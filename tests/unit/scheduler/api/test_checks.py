@@ -15,9 +15,9 @@ from dray.model import (
     ServiceRevision,
 )
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.api.writes.core.projects import has_failed, revert_service
-from dray.scheduler.api.writes.core.rules.checks import check_project, check_room
+from dray.scheduler.api.writes.core.rules.checks import check_project, check_replica_capacity
 from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, RolloutVerdict
 from dray.views import RolloutState
 from tests.builders import a_key, a_node, a_record, a_service, a_slot, a_snapshot, an_id
@@ -26,12 +26,12 @@ from tests.builders import a_key, a_node, a_record, a_service, a_slot, a_snapsho
 def test_more_replicas_than_the_cluster_has_addresses_are_refused() -> None:
     """The message says how many it holds; a cluster whose nodes are still to join takes any."""
     three = a_snapshot(nodes=[a_node(number) for number in (1, 2, 3)])
-    check_room(three, "shop", [a_service(replicas=1524)])
+    check_replica_capacity(three, "shop", [a_service(replicas=1524)])
     with pytest.raises(
         InvalidRequest, match="99999 replicas of shop/web: the cluster has room for 1524"
     ):
-        check_room(three, "shop", [a_service(replicas=99_999)])
-    check_room(a_snapshot(), "shop", [a_service(replicas=99_999)])
+        check_replica_capacity(three, "shop", [a_service(replicas=99_999)])
+    check_replica_capacity(a_snapshot(), "shop", [a_service(replicas=99_999)])
 
 
 @pytest.mark.parametrize(
@@ -73,7 +73,7 @@ def test_what_is_stored_goes_on_to_work() -> None:
         projects={"shop": ProjectRecord(project)},
         revisions={(a_key(), old.revision): old, (a_key(), new.revision): new},
     )
-    draft = revert_service(snapshot, "shop", "web", 1, Call(RequestId(an_id(9)), 1.0))
+    draft = revert_service(snapshot, "shop", "web", 1, WriteContext(RequestId(an_id(9)), 1.0))
     assert draft is not None
 
 
@@ -89,6 +89,6 @@ def test_a_stop_and_a_start_are_no_way_back() -> None:
         projects={"shop": ProjectRecord(ProjectSpec("shop"))},
         revisions={(a_key(), each.revision): each for each in kept},
     )
-    draft = revert_service(snapshot, "shop", "web", None, Call(RequestId(an_id(9)), 1.0))
+    draft = revert_service(snapshot, "shop", "web", None, WriteContext(RequestId(an_id(9)), 1.0))
     newest = draft.after.services[a_key()]
     assert (newest.reverted_from, newest.spec.mode.replicas) == (1, 2)

@@ -12,7 +12,7 @@ from dray.clock import ManualClock
 from dray.errors import NotFound
 from dray.model import StoreRevision
 from dray.names import RequestId
-from dray.scheduler.api.writes.commit import CommitLimits, Commits, Intent
+from dray.scheduler.api.writes.commit import CommitLimits, Committer, WriteIntent
 from dray.scheduler.api.writes.core.draft import Draft
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Put, Txn
@@ -20,7 +20,7 @@ from dray.scheduler.store.memory import MemoryData, MemoryStore
 from dray.views import ScaleServicesResponse
 from tests.builders import CountingIds, a_snapshot
 
-INTENT = Intent(RequestId("a" * 26), "ScaleServices", b"")
+INTENT = WriteIntent(RequestId("a" * 26), "ScaleServices", b"")
 
 
 class Follower:
@@ -75,7 +75,7 @@ async def test_a_refusal_is_made_from_the_newest_view(
 
     source: Any = Follower(seen + offset, is_deaf=is_deaf)
     limits = CommitLimits(refusal_s=0.01)
-    commits = Commits(store, source, clock=ManualClock(), ids=CountingIds(), limits=limits)
+    commits = Committer(store, source, clock=ManualClock(), ids=CountingIds(), limits=limits)
     if is_refused:
         with pytest.raises(NotFound, match="no project shop"):
             await commits.write(INTENT, draft_of)

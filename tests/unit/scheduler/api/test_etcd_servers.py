@@ -9,7 +9,7 @@ import pytest
 from dray.model import Fault, FaultKind, NodeCondition, NodeUsage, StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.api.core.etcd_servers import etcd_statuses
-from dray.scheduler.api.core.interfaces import LeaderMemory
+from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.state import State
 from dray.scheduler.planning.reconcile import NodeObservation, Observed, TaskIndex
 from dray.scheduler.store.core.records import SchedulerRecord
@@ -30,7 +30,7 @@ def status(
     full_here: str = "",
 ) -> EtcdStatus:
     """Return the status of a server, with what the leader knows of node n2."""
-    memory = LeaderMemory(Observed({node_id(2): node})) if node else None
+    memory = LeaderState(Observed({node_id(2): node})) if node else None
     state = State(a_snapshot(nodes=[a_node(2)]), TaskIndex(), memory, 9.0)
     store = StoreStatus((member,), StoreRevision(812))
     (found,) = etcd_statuses(store, state, here, full_here)

@@ -9,8 +9,8 @@ from dray.scheduler.api.core.events import (
     EVENT_DRAFTS_MAX,
     EVENTS_PER_SLOT,
     EventDraft,
-    appended,
-    desired_events,
+    desired_state_events,
+    event_puts,
     newest_first,
 )
 from dray.scheduler.store.core.codec import decode_as
@@ -27,7 +27,7 @@ LIMIT = 100
 def add(ring: Ring, count: int, *, now: float = 5.0) -> int:
     """Add so many events; return how many keys were written."""
     drafts = [EventDraft(EventKind.TASK, EventLevel.INFO, "a", f"{n}") for n in range(count)]
-    puts = appended(ring, drafts, now_unix_s=now, events_max=LIMIT)
+    puts = event_puts(ring, drafts, now_unix_s=now, events_max=LIMIT)
     for put in puts:
         key = parse_key(put.key)
         assert key is not None
@@ -60,7 +60,7 @@ def test_a_few_events_are_one_write() -> None:
 def test_a_flood_is_cut_and_counted() -> None:
     """Of more events than a round may tell, the rest is one sentence."""
     drafts = [EventDraft(EventKind.TASK, EventLevel.INFO, "a", "b")] * (EVENT_DRAFTS_MAX + 5)
-    puts = appended({}, drafts, now_unix_s=1.0, events_max=10_000)
+    puts = event_puts({}, drafts, now_unix_s=1.0, events_max=10_000)
     item = Item(puts[-1].key, puts[-1].value, 1, 1)  # type: ignore[arg-type]
     last = decode_as(item, EventBatch).events[-1]
     assert last.sequence == EVENT_DRAFTS_MAX
@@ -69,7 +69,7 @@ def test_a_flood_is_cut_and_counted() -> None:
 
 def reasons(before: Snapshot, after: Snapshot) -> list[str]:
     """Return the reasons of what was asked between two snapshots."""
-    return [draft.reason for draft in desired_events(before, after)]
+    return [draft.reason for draft in desired_state_events(before, after)]
 
 
 def test_what_people_ask_becomes_events() -> None:
@@ -94,13 +94,13 @@ def test_events_say_who_asked() -> None:
     node, marked = a_node(1), replace(a_node(1), labels=(("zone", "a"),), by="eve")
     one = a_snapshot([a_record(a_service())], nodes=[node])
     two = a_snapshot([replace(a_record(a_service(image="web:2"), revision=2), by="dan")])
-    told = list(desired_events(one, replace(two, nodes={node_id(1): marked})))
+    told = list(desired_state_events(one, replace(two, nodes={node_id(1): marked})))
     assert [(each.reason, each.by) for each in told] == [
         ("service changed", "dan"),
         ("node changed", "eve"),
     ]
     assert told[-1].message == "node n1 was changed: label zone"
     ring: Ring = {}
-    (put,) = appended(ring, told, now_unix_s=1.0, events_max=LIMIT)
+    (put,) = event_puts(ring, told, now_unix_s=1.0, events_max=LIMIT)
     kept = decode_as(Item(put.key, put.value, 1, 1), EventBatch).events  # type: ignore[arg-type]
     assert [each.by for each in kept] == ["dan", "eve"]

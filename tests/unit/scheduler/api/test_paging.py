@@ -10,7 +10,7 @@ import pytest
 from dray.clock import ManualClock
 from dray.errors import DrayError
 from dray.names import SchedulerId
-from dray.scheduler.api.reads.paging import LIST_KEPT_S, Pages
+from dray.scheduler.api.reads.paging import LIST_TTL_S, Paginator
 from tests.builders import an_id
 
 
@@ -18,14 +18,14 @@ async def test_a_list_is_kept_while_it_is_read() -> None:
     """A hundred slow pages take longer than the time that a list is kept."""
     clock = ManualClock()
     states: Any = SimpleNamespace(current=object)
-    pages = Pages(SchedulerId(an_id(1)), states, clock)
+    pages = Paginator(SchedulerId(an_id(1)), states, clock)
     token, found = "", list[int]()
     for _ in range(4):
         page = pages.page(10, token, lambda _: range(100))
         token = page.next_token
         found += page.items
-        await clock.advance(0.9 * LIST_KEPT_S)
+        await clock.advance(0.9 * LIST_TTL_S)
     assert found == list(range(40))
-    await clock.advance(0.2 * LIST_KEPT_S)
+    await clock.advance(0.2 * LIST_TTL_S)
     with pytest.raises(DrayError, match="has expired"):
         pages.page(10, token, lambda _: range(100))

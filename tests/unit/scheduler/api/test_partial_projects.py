@@ -9,13 +9,13 @@ import pytest
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest
 from dray.model import Mount, MountKind, NetworkSpec, ProjectSpec, VolumeSpec
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.draft import Call
-from dray.scheduler.api.writes.core.projects import Wanted, apply_project
+from dray.scheduler.api.writes.core.draft import WriteContext
+from dray.scheduler.api.writes.core.projects import ApplyRequest, apply_project
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import a_container, a_record, a_service, a_snapshot, an_id
 
-CALL = Call(RequestId(an_id(3)), 1_000.0)
+CALL = WriteContext(RequestId(an_id(3)), 1_000.0)
 DATA, OLD = VolumeSpec("data", "shop_data"), VolumeSpec("old", "shop_old")
 ENCRYPTED = NetworkSpec("back", "shop_back", driver_opts=(("encrypted", ""),))  # refused today
 
@@ -30,7 +30,7 @@ def a_store() -> Snapshot:
 
 def after(part: ProjectSpec, *removed: str) -> ProjectSpec:
     """Return the project when a part of it was applied."""
-    wanted = Wanted(part, is_partial=True, removed=frozenset(removed))
+    wanted = ApplyRequest(part, is_partial=True, removed=frozenset(removed))
     return apply_project(a_store(), wanted, CALL).after.projects["shop"].spec
 
 

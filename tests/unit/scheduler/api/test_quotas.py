@@ -24,9 +24,9 @@ from dray.model import (
 )
 from dray.names import RequestId
 from dray.scheduler.api.writes.core.cluster.access import set_user
-from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.api.writes.core.projects import scale_services
-from dray.scheduler.api.writes.core.rules.quotas import takes_quota
+from dray.scheduler.api.writes.core.rules.quotas import check_quota
 from dray.scheduler.store.core.keys import user_key
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -43,7 +43,7 @@ from tests.builders import (
     reserving,
 )
 
-CALL = Call(RequestId(an_id(1)), 5.0)
+CALL = WriteContext(RequestId(an_id(1)), 5.0)
 ONE = reserving(1, 1)
 NODES = (
     a_node(1, labels={"disk": "ssd"}, is_manager=True),
@@ -113,7 +113,7 @@ def test_allowed(user: User | None, before: int, after: int, takes: bool) -> Non
     """The user has another project with 2 replicas; those of others do not count."""
     others = {"shop_test": web(2), "bank": web(50)}
     old, new = stored(shop=web(before), **others), stored(shop=web(after), **others)
-    assert takes_quota(old, new, "shop", user) is takes
+    assert check_quota(old, new, "shop", user) is takes
 
 
 @pytest.mark.parametrize(
@@ -152,14 +152,14 @@ def test_refused(user: User, before: int, after: int, message: str) -> None:
     others = {"shop_test": web(2), "bank": web(50)}
     old, new = stored(shop=web(before), **others), stored(shop=web(after), **others)
     with pytest.raises(ResourceExhausted) as refused:
-        takes_quota(old, new, "shop", user)
+        check_quota(old, new, "shop", user)
     assert refused.value.message == f"this exceeds the quota of dan. {message}"
 
 
 def test_the_first_project() -> None:
     """Nobody uses most; the hint is the command that would allow it."""
     with pytest.raises(ResourceExhausted) as refused:
-        takes_quota(stored(), stored(shop=web(3)), "shop", dan(2, 2))
+        check_quota(stored(), stored(shop=web(3)), "shop", dan(2, 2))
     assert "CPUs: 0 of 2 in use, 3 more needed" in refused.value.message
     assert "`dray user set dan --cpus 3 --memory 3GiB`" in refused.value.hint
 
@@ -250,12 +250,12 @@ EVERYWHERE = ServiceMode(ServiceModeKind.GLOBAL, 0)
 def test_what_a_service_counts(service: ServiceSpec, cpus: float, replicas: int) -> None:
     """It fits exactly, and not into one replica or CPU less."""
     old, new = stored(), stored(shop=[service])
-    assert takes_quota(old, new, "shop", dan(cpus, replicas=replicas))
+    assert check_quota(old, new, "shop", dan(cpus, replicas=replicas))
     with pytest.raises(ResourceExhausted, match=f"{replicas} more"):
-        takes_quota(old, new, "shop", dan(replicas=replicas - 1))
+        check_quota(old, new, "shop", dan(replicas=replicas - 1))
     if cpus:
         with pytest.raises(ResourceExhausted, match="CPUs"):
-            takes_quota(old, new, "shop", dan(cpus - 0.001))
+            check_quota(old, new, "shop", dan(cpus - 0.001))
 
 
 FULL = Quota(8_000, 16 * GIB, 40)

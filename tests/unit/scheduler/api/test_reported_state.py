@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.ui.core.lists import is_well, service_state
+from dray.cli.ui.core.lists import is_healthy, service_state
 from dray.cli.ui.core.spans import Tone
 from dray.cli.views.details import ExplainView
 from dray.cli.views.tasks import TasksView
@@ -31,7 +31,7 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.node.agent.core import task as machine
-from dray.scheduler.api.core.interfaces import LeaderMemory
+from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.state import State
 from dray.scheduler.api.core.task_history import task_history
 from dray.scheduler.planning.reconcile import (
@@ -43,9 +43,9 @@ from dray.scheduler.planning.reconcile import (
     TaskIndex,
     reconcile,
 )
+from dray.scheduler.planning.round.failure_events import TaskFailureEvents
 from dray.scheduler.planning.round.replaced_tasks import PER_SLOT_MAX, ReplacedTasks
-from dray.scheduler.planning.round.steps import Drop, Step, Stop
-from dray.scheduler.planning.round.task_troubles import TaskTroubles
+from dray.scheduler.planning.round.steps import DropEdit, Step, StopEdit
 from dray.scheduler.store.core.records import NodeVerdict
 from dray.views import ExplainServiceResponse, ObjectChange, Service
 from tests.builders import (
@@ -102,7 +102,7 @@ class Worker:
         snapshot = a_snapshot([self.record], {1: [a_task(1)]})
         reports = {task_id(1): machine.attempt_report(self.task)}
         observed = Observed({node_id(1): self.node}, reports)
-        memory = LeaderMemory(observed, earlier={task_id(1): self.earlier})
+        memory = LeaderState(observed, earlier={task_id(1): self.earlier})
         return State(snapshot, TaskIndex(snapshot), memory, self.now_s)
 
     def service(self) -> Service:
@@ -124,7 +124,10 @@ class Worker:
     [
         (CRASH, "it keeps crashing: it ended with exit code 1"),
         ((machine.ContainerEnded(137, oom_killed=True),), "out of memory"),
-        ((machine.HealthSeen(Health.UNHEALTHY), machine.ContainerStopped()), "health check failed"),
+        (
+            (machine.HealthObserved(Health.UNHEALTHY), machine.ContainerStopped()),
+            "health check failed",
+        ),
         ((machine.ContainerEnded(0),), 'write restart: "no"'),
     ],
 )
@@ -143,7 +146,7 @@ def test_a_slow_crash_loop_is_shown_everywhere(
     assert slots_text(worker.state().slot_counts()) == "1 crash-loop"
     assert service_state(worker.service()) == ("crash-loop", Tone.BAD)
     (task,) = worker.state().tasks_of(a_key())
-    assert not is_well(task)
+    assert not is_healthy(task)
     (plain,) = TasksView([task], worker.now_s).plain()
     assert (plain["state"], plain["is_crash_looping"], plain["restarts"]) == ("running", True, 4)
 
@@ -214,7 +217,7 @@ def test_a_crash_loop_is_an_event() -> None:
     """Also one of exits with 0, which are no failures by themselves."""
     worker = Worker()
     worker.crash(12, 12, 12, by=(machine.ContainerEnded(0),))
-    troubles = TaskTroubles()
+    troubles = TaskFailureEvents()
     events = [
         event.message
         for report in reversed(worker.earlier)
@@ -258,8 +261,10 @@ def test_history_has_earlier_containers_and_replaced_tasks() -> None:
     for number in range(10, 20):
         snapshot = a_snapshot([worker.record], {2: [a_task(number)]})
         task, node = task_id(number), node_id(2)
-        stop = Step(StopTask(a_slot(), task, node, ActionReason.NODE_DRAINED), (Stop(node, task),))
-        drop = Step(ForgetTask(a_slot(), task, node, ActionReason.ENDED), (Drop(node, task),))
+        stop = Step(
+            StopTask(a_slot(), task, node, ActionReason.NODE_DRAINED), (StopEdit(node, task),)
+        )
+        drop = Step(ForgetTask(a_slot(), task, node, ActionReason.ENDED), (DropEdit(node, task),))
         replaced.note(snapshot, Observed(), [stop, drop], worker.now_s)
     state = worker.state()
     state = replace(state, memory=replace(state.memory, replaced=replaced.by_service))

@@ -9,20 +9,20 @@ import pytest
 from dray.errors import FailedPrecondition
 from dray.model import Autoscale, ProjectSpec, ServiceExtensions, ServiceSpec
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.draft import Call, Draft
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.projects import (
-    Wanted,
+    ApplyRequest,
     apply_project,
     revert_service,
     scale_services,
 )
-from dray.scheduler.api.writes.core.rules.scaled import scale_notes
+from dray.scheduler.api.writes.core.rules.autoscaled_replicas import scale_notes
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ChangeKind
 from tests.builders import a_key, a_record, a_service, a_snapshot, an_id
 
-CALL = Call(RequestId(an_id(3)), 1_000.0)
+CALL = WriteContext(RequestId(an_id(3)), 1_000.0)
 SCALED = ServiceExtensions(autoscale=Autoscale(2, 10, 70))
 
 
@@ -39,7 +39,7 @@ def a_store(replicas: int, dray: ServiceExtensions = SCALED) -> Snapshot:
 
 def applied(store: Snapshot, service: ServiceSpec) -> Draft:
     """Return what applying a file with this service comes to."""
-    return apply_project(store, Wanted(ProjectSpec("shop", (service,))), CALL)
+    return apply_project(store, ApplyRequest(ProjectSpec("shop", (service,))), CALL)
 
 
 def replicas(draft: Draft) -> int:

@@ -16,10 +16,10 @@ from dray.errors import FailedPrecondition, ResourceExhausted
 from dray.log import get_logger
 from dray.model import ClusterRecord, EnvVar, ProjectSpec, ServiceSpec, StoreRevision
 from dray.names import RequestId, SchedulerId
-from dray.scheduler.api.writes.commit import Commits, Intent
+from dray.scheduler.api.writes.commit import Committer, WriteIntent
 from dray.scheduler.api.writes.core import projects as writes
 from dray.scheduler.api.writes.core import transaction
-from dray.scheduler.api.writes.core.draft import Call, Draft
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import SchedulerRecord
@@ -33,7 +33,7 @@ from tests.builders import CLUSTER_ID, CountingIds, a_service, an_id
 DEADLINE_S = 20.0
 SERVICES = 64  # with their older revisions more than one transaction has keys for
 DATA_BYTES = 9_000  # of each service: together more than a transaction is given of them
-Asked = Callable[[Snapshot, Call], Draft]
+Asked = Callable[[Snapshot, WriteContext], Draft]
 
 
 class Killed(Exception):
@@ -99,18 +99,18 @@ class World:
         """Carry out a write by a scheduler with that view."""
         self.calls += 1
         request_id = RequestId(an_id(self.calls))
-        commits = Commits(
+        commits = Committer(
             store or MemoryStore(self.data),
             mirror,
             clock=SystemClock(),
             ids=CountingIds(1000 * self.calls),
         )
-        call = Call(request_id, float(self.calls), in_use=lambda _: set())
+        call = WriteContext(request_id, float(self.calls), in_use=lambda _: set())
 
         def draft(view: Snapshot) -> Draft:
             return replace(asked(view, call), reply=ApplyProjectResponse())
 
-        outcome = await commits.write(Intent(request_id, "ApplyProject", b""), draft)
+        outcome = await commits.write(WriteIntent(request_id, "ApplyProject", b""), draft)
         await mirror.wait_revision(outcome.revision)
         while (snapshot := mirror.snapshot).pending:  # its staged part is still being carried out
             await mirror.wait_changed(snapshot.revision)
@@ -134,11 +134,11 @@ def _service(number: int, image: str, data_bytes: int = DATA_BYTES) -> ServiceSp
 
 def _applying(image: str, first: int, count: int) -> Asked:
     services = tuple(_service(number, image) for number in range(first, first + count))
-    wanted = writes.Wanted(ProjectSpec("shop", services), remove_absent_services=True)
+    wanted = writes.ApplyRequest(ProjectSpec("shop", services), remove_absent_services=True)
     return lambda snapshot, call: writes.apply_project(snapshot, wanted, call)
 
 
-def _removing(snapshot: Snapshot, call: Call) -> Draft:
+def _removing(snapshot: Snapshot, call: WriteContext) -> Draft:
     return writes.remove_project(snapshot, "shop", call, remove_volumes=False)
 
 
@@ -230,7 +230,7 @@ async def test_a_store_that_would_be_full_refuses_a_large_change_first() -> None
         world.data.quota_bytes = 2 * world.data.size_bytes
         before = world.data.revision
         large = tuple(_service(number, "a:2", 150_000 + number) for number in range(SERVICES))
-        wanted = writes.Wanted(ProjectSpec("shop", large))
+        wanted = writes.ApplyRequest(ProjectSpec("shop", large))
         with pytest.raises(ResourceExhausted, match="bytes in etcd"):
             await world.write(mirror, lambda view, call: writes.apply_project(view, wanted, call))
         assert world.data.revision == before
@@ -261,11 +261,11 @@ async def test_large_environments_of_old_revisions_are_given_up(
                 _service(each, "a:1", DATA_BYTES + number * 1_000 + each)
                 for each in range(SERVICES)
             )
-            wanted = writes.Wanted(ProjectSpec("shop", changed))
+            wanted = writes.ApplyRequest(ProjectSpec("shop", changed))
             await world.write(mirror, partial(_apply, wanted))
         used = set(mirror.snapshot.environment_keys.values())
         assert len(used) <= 3 * SERVICES
 
 
-def _apply(wanted: writes.Wanted, snapshot: Snapshot, call: Call) -> Draft:
+def _apply(wanted: writes.ApplyRequest, snapshot: Snapshot, call: WriteContext) -> Draft:
     return writes.apply_project(snapshot, wanted, call)

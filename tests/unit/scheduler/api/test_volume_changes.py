@@ -9,12 +9,12 @@ import pytest
 from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.model import Mount, MountKind, ProjectSpec, VolumeSpec
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.draft import Call
-from dray.scheduler.api.writes.core.rules.volumes import with_volumes
-from dray.scheduler.api.writes.core.volume_moves import move_volume, services_with
+from dray.scheduler.api.writes.core.draft import WriteContext
+from dray.scheduler.api.writes.core.rules.volumes import resolve_volume_names
+from dray.scheduler.api.writes.core.volume_moves import move_volume, services_using_volume
 from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.templates.swarm import OF_OTHER_SLOTS
+from dray.templates.swarm import REPLICA_VOLUME_SUFFIX
 from tests.builders import (
     a_container,
     a_key,
@@ -55,7 +55,7 @@ def a_store(volume: VolumeSpec, *, pinned: bool | None = True, used: bool = True
 
 def name_after(store: Snapshot, volume: VolumeSpec) -> str:
     """Return the name that the volume goes by when a file has it so."""
-    (found,) = with_volumes(store, ProjectSpec("shop", volumes=(volume,))).volumes
+    (found,) = resolve_volume_names(store, ProjectSpec("shop", volumes=(volume,))).volumes
     assert replace(found, name=volume.name) == volume
     return found.name
 
@@ -112,7 +112,7 @@ def test_another_driver_keeps_data_and_has_no_pin() -> None:
         name_after(a_store(PLUGIN, pinned=None), PLAIN)
 
 
-APART = replace(PLAIN, name=f"shop_data{OF_OTHER_SLOTS}")
+APART = replace(PLAIN, name=f"shop_data{REPLICA_VOLUME_SUFFIX}")
 
 
 def _asked(replicas: int, volume: VolumeSpec) -> ProjectSpec:
@@ -139,16 +139,16 @@ def test_replicas_keep_sight_of_their_data(before: VolumeSpec, after: VolumeSpec
     """With `max_replicas_per_node` all but the first would find nothing, without it the first's."""
     for numbers in ((2,), (2, 0)):  # it runs, or was stopped
         with pytest.raises(FailedPrecondition, match="the replicas of web") as raised:
-            with_volumes(_running(*numbers, volume=before), _asked(3, after))
+            resolve_volume_names(_running(*numbers, volume=before), _asked(3, after))
         assert raised.value.context["field"] == "volumes.data"
         assert "dray scale shop/web=1" in raised.value.hint
     for store, number in ((_running(2, 1, volume=before), 3), (_running(3, volume=before), 1)):
-        assert with_volumes(store, _asked(number, after)).volumes == (after,)
+        assert resolve_volume_names(store, _asked(number, after)).volumes == (after,)
 
 
 def test_services_follow_a_volume_that_was_moved() -> None:
     """It counts as made there, so that an empty one never takes its place."""
-    call = Call(RequestId(an_id(9)), 7.0)
+    call = WriteContext(RequestId(an_id(9)), 7.0)
     store = replace(a_store(PLAIN), nodes={node_id(2): a_node(2)})
     after = move_volume(store, "shop", "shop_data", "n2", call).after
     old = VolumeCopy(node_id(1), "", 1, is_made=True)  # until it is removed
@@ -178,5 +178,5 @@ def test_who_mounts_a_volume() -> None:
         services={**store.services, a_key(project="bank"): other},
         projects={**store.projects, "bank": bank},
     )
-    assert services_with(store, "shop", "shop_data") == {a_key(), a_key(project="bank")}
-    assert services_with(store, "bank", "shop_data") == {a_key(project="bank")}
+    assert services_using_volume(store, "shop", "shop_data") == {a_key(), a_key(project="bank")}
+    assert services_using_volume(store, "bank", "shop_data") == {a_key(project="bank")}

@@ -7,12 +7,21 @@ from dataclasses import replace
 import pytest
 
 from dray.names import SchedulerId
-from dray.scheduler.backups.core import AGAIN_S, APART_S, FIRST_AFTER_S, Look, is_due, position
+from dray.scheduler.backups.core import (
+    RETRY_INTERVAL_S,
+    STAGGER_S,
+    STARTUP_DELAY_S,
+    BackupState,
+    is_due,
+    stagger_index,
+)
 
 MIDNIGHT_S = 1_799_971_200.0  # UTC
 HOUR_S = 3_600.0
 DAY_S = 86_400.0
-AT_TWO = Look(MIDNIGHT_S + 2 * HOUR_S, up_s=30 * DAY_S, made_unix_s=(MIDNIGHT_S - 22 * HOUR_S,))
+AT_TWO = BackupState(
+    MIDNIGHT_S + 2 * HOUR_S, up_s=30 * DAY_S, made_unix_s=(MIDNIGHT_S - 22 * HOUR_S,)
+)
 
 
 @pytest.mark.parametrize(
@@ -27,27 +36,29 @@ AT_TWO = Look(MIDNIGHT_S + 2 * HOUR_S, up_s=30 * DAY_S, made_unix_s=(MIDNIGHT_S 
         pytest.param(
             replace(AT_TWO, made_unix_s=(MIDNIGHT_S + 30 * DAY_S,)), True, id="the clock was wrong"
         ),
-        pytest.param(replace(AT_TWO, up_s=FIRST_AFTER_S - 1), False, id="just started"),
-        pytest.param(replace(AT_TWO, tried_s=AGAIN_S - 1), False, id="has just failed"),
-        pytest.param(replace(AT_TWO, tried_s=AGAIN_S), True, id="failed an hour ago"),
+        pytest.param(replace(AT_TWO, up_s=STARTUP_DELAY_S - 1), False, id="just started"),
+        pytest.param(replace(AT_TWO, tried_s=RETRY_INTERVAL_S - 1), False, id="has just failed"),
+        pytest.param(replace(AT_TWO, tried_s=RETRY_INTERVAL_S), True, id="failed an hour ago"),
     ],
 )
-def test_once_a_day(look: Look, expected: bool) -> None:
+def test_once_a_day(look: BackupState, expected: bool) -> None:
     """At the hour of the settings, or as soon as it can be made up for."""
     assert is_due(look, hour=2) is expected
 
 
 def test_the_first_backup_waits_for_no_hour() -> None:
     """A new cluster is saved 15 minutes after its start."""
-    new = Look(MIDNIGHT_S + 5 * HOUR_S, up_s=FIRST_AFTER_S)
+    new = BackupState(MIDNIGHT_S + 5 * HOUR_S, up_s=STARTUP_DELAY_S)
     assert is_due(new, hour=23)
-    assert not is_due(replace(new, up_s=FIRST_AFTER_S - 1), hour=23)
+    assert not is_due(replace(new, up_s=STARTUP_DELAY_S - 1), hour=23)
 
 
 def test_a_new_key_wants_a_new_backup() -> None:
     """Those from before do not open any more once managers have forgotten the old one."""
     made_s = MIDNIGHT_S + 3 * HOUR_S
-    look = Look(made_s + HOUR_S, 30 * DAY_S, made_unix_s=(made_s,), keys_unix_s=made_s - 60.0)
+    look = BackupState(
+        made_s + HOUR_S, 30 * DAY_S, made_unix_s=(made_s,), keys_unix_s=made_s - 60.0
+    )
     assert not is_due(look, hour=2)
     assert is_due(replace(look, keys_unix_s=made_s + 60.0), hour=2)
     assert not is_due(replace(look, keys_unix_s=look.now_unix_s + DAY_S), hour=2)
@@ -56,12 +67,12 @@ def test_a_new_key_wants_a_new_backup() -> None:
 def test_managers_follow_one_another() -> None:
     """Whatever the reason is: the hour, a start of all of them, or a new key."""
     ids = [SchedulerId(name) for name in "cab"]
-    assert [position(each, ids) for each in ids] == [2, 0, 1]
-    started = Look(MIDNIGHT_S, FIRST_AFTER_S)
+    assert [stagger_index(each, ids) for each in ids] == [2, 0, 1]
+    started = BackupState(MIDNIGHT_S, STARTUP_DELAY_S)
     keyed = replace(AT_TWO, made_unix_s=(AT_TWO.now_unix_s - 1,), keys_unix_s=AT_TWO.now_unix_s)
     for look in (AT_TWO, started, keyed):
         for number in range(3):
-            turn_s = number * APART_S
+            turn_s = number * STAGGER_S
             due = replace(
                 look,
                 now_unix_s=look.now_unix_s + turn_s,

@@ -17,7 +17,7 @@ from dray.clock import ManualClock, SystemClock
 from dray.log import get_logger
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import SchedulerId
-from dray.scheduler.backups.daily import DailyBackups, Plan, command
+from dray.scheduler.backups.daily import BackupConfig, DailyBackups, backup_command
 from dray.scheduler.settings import SchedulerSettings
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import CLUSTER, scheduler_key
@@ -63,16 +63,16 @@ class Hurried:
 
 
 @pytest.fixture
-def plan(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Plan:
+def plan(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> BackupConfig:
     """Return a plan whose folder is still to be made, in the present folder."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "secrets.key").write_bytes(b"k" * 32)
     os.utime(tmp_path / "secrets.key", (START_S, START_S))
-    return Plan(tmp_path / "backups", 7, 3, tmp_path / "secrets.key")
+    return BackupConfig(tmp_path / "backups", 7, 3, tmp_path / "secrets.key")
 
 
 @asynccontextmanager
-async def backups(plan: Plan, store: MemoryStore, clock, argv):
+async def backups(plan: BackupConfig, store: MemoryStore, clock, argv):
     """Lend the task of backups that are made for a cluster with one scheduler."""
     lease = await store.grant_lease(60)
     await store.commit(Txn((), (Put(CLUSTER, encode(ClusterRecord(CLUSTER_ID))),)))
@@ -146,7 +146,7 @@ async def test_a_backup_ends_with_its_scheduler(plan):
 
 def test_the_command_is_one_that_dray_takes(plan):
     """It has neither question nor secret."""
-    argv = command(plan)
+    argv = backup_command(plan)
     parser = argparse.ArgumentParser()
     backup.add_arguments(parser)
     given = parser.parse_args(argv[argv.index("backup") + 1 :])

@@ -15,10 +15,10 @@ from dray.errors import FailedPrecondition, NotFound, ResourceExhausted
 from dray.log import get_logger
 from dray.scheduler.api.core.sealing import KEY_BYTES, NO_SEALER, Sealer
 from dray.scheduler.ingress import orders
-from dray.scheduler.ingress.certificates import Certificates, Surroundings
-from dray.scheduler.ingress.core.wanted import Wanted
+from dray.scheduler.ingress.certificates import Certificates, IssuerDependencies
+from dray.scheduler.ingress.core.routes import RequiredCertificate
 from dray.scheduler.ingress.dns_records import DnsRecords
-from dray.scheduler.ingress.pem import Pair, signed_pair
+from dray.scheduler.ingress.pem import CertificateAndKey, issue_local_certificate
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import LEADER, Kind, ingress_key, prefix_of
 from dray.scheduler.store.core.records import IngressKey
@@ -42,11 +42,11 @@ class Stored:
 
 def _around(
     store: MemoryStore, mirror: Any, clock: ManualClock, sealer: Sealer = NO_SEALER
-) -> Surroundings:
+) -> IssuerDependencies:
     async def read(project: str, ref: object) -> Any:
         raise NotFound(f"{project} has no such secret")
 
-    return Surroundings(
+    return IssuerDependencies(
         store,
         mirror,
         sealer,
@@ -81,9 +81,9 @@ async def test_no_certificate_is_ordered_twice_while_the_store_takes_none(
     mirror.snapshot = with_routes(ROUTES[:1])
     issued: list[str] = []
 
-    async def issue(_: Certificates, asked: Wanted) -> Pair:
+    async def issue(_: Certificates, asked: RequiredCertificate) -> CertificateAndKey:
         issued.append(asked.host)
-        return signed_pair(Authority.new(clock.unix_s()), asked.host, clock.unix_s())
+        return issue_local_certificate(Authority.new(clock.unix_s()), asked.host, clock.unix_s())
 
     monkeypatch.setattr(Certificates, "_issued", issue)
     running = asyncio.create_task(Certificates(_around(store, mirror, clock)).run())
@@ -130,7 +130,7 @@ async def test_an_account_is_registered_with_one_key_whatever_fails(
         keys.append(key_pem(key))
         raise FailedPrecondition("it does not answer")
 
-    monkeypatch.setattr(orders, "register", register)
+    monkeypatch.setattr(orders, "register_account", register)
     running = asyncio.create_task(Certificates(_around(store, mirror, clock)).run())
     deadline = asyncio.get_running_loop().time() + 20.0
     while len(keys) < 2 and asyncio.get_running_loop().time() < deadline:

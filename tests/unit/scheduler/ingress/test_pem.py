@@ -11,7 +11,12 @@ from josepy.jwk import JWKEC
 
 from dray.access.authority import Authority, key_pem, new_key
 from dray.errors import InvalidRequest
-from dray.scheduler.ingress.pem import life_of, own_pair, signed_pair, thumbprint
+from dray.scheduler.ingress.pem import (
+    issue_local_certificate,
+    parse_certificate_secret,
+    thumbprint,
+    validity_period,
+)
 
 NOW_S = 1_800_000_000.0
 
@@ -25,10 +30,10 @@ def test_the_thumbprint_is_that_of_the_standard() -> None:
 def test_a_secret_may_have_certificate_and_key_in_any_order() -> None:
     """What does not belong together, or to the name, is refused."""
     authority = Authority.new(NOW_S)
-    chain, key = signed_pair(authority, "*.example.com", NOW_S)
+    chain, key = issue_local_certificate(authority, "*.example.com", NOW_S)
     whole = chain + authority.pem
     for content in (whole + key, key + b"\n" + whole):
-        assert own_pair(content, "a.example.com", NOW_S)[1].strip() == key.strip()
+        assert parse_certificate_secret(content, "a.example.com", NOW_S)[1].strip() == key.strip()
     for content, host, now_s in (
         (chain, "a.example.com", NOW_S),
         (chain + key_pem(new_key()), "a.example.com", NOW_S),
@@ -37,18 +42,21 @@ def test_a_secret_may_have_certificate_and_key_in_any_order() -> None:
         (b"nothing", "a.example.com", NOW_S),
     ):
         with pytest.raises(InvalidRequest):
-            own_pair(content, host, now_s)
-    assert life_of(chain)[1] > NOW_S
+            parse_certificate_secret(content, host, now_s)
+    assert validity_period(chain)[1] > NOW_S
 
 
 def test_proxies_get_nothing_of_a_secret_that_they_could_refuse() -> None:
     """They would refuse the certificates of everybody with it."""
     authority = Authority.new(NOW_S)
-    chain, key = signed_pair(authority, "a.example.com", NOW_S)
+    chain, key = issue_local_certificate(authority, "a.example.com", NOW_S)
     note = "friendlyName: Köln\n".encode("latin-1")
-    assert own_pair(note + key + note + chain + note, "a.example.com", NOW_S) == (chain, key)
+    assert parse_certificate_secret(note + key + note + chain + note, "a.example.com", NOW_S) == (
+        chain,
+        key,
+    )
     unusual: Any = ec.generate_private_key(ec.SECP256K1())
     certificate = authority.certify_host(unusual.public_key(), "a.example.com", NOW_S, valid_s=60.0)
     for content in (certificate + key_pem(unusual), chain + authority.pem * 10 + key):
         with pytest.raises(InvalidRequest):
-            own_pair(content, "a.example.com", NOW_S)
+            parse_certificate_secret(content, "a.example.com", NOW_S)

@@ -19,14 +19,14 @@ from dray.model import (
     ServiceExtensions,
 )
 from dray.node_messages import IngressConfig
-from dray.scheduler.ingress.core.dates import due_unix_s, pause_s
-from dray.scheduler.ingress.core.wanted import (
-    LOCAL,
+from dray.scheduler.ingress.core.renewal import backoff_s, due_unix_s
+from dray.scheduler.ingress.core.routes import (
+    LOCAL_ISSUER,
     TARGETS_BYTES_MAX,
-    Wanted,
+    RequiredCertificate,
+    ingress_targets,
+    required_certificates,
     route_statuses,
-    targets,
-    wanted,
 )
 from dray.scheduler.store.core.records import IngressKey, ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -59,16 +59,16 @@ def with_routes(routes: tuple[IngressRoute, ...] = ROUTES, *, has_proxies: bool 
 
 def test_each_name_has_one_certificate_of_the_right_issuer() -> None:
     """Public ones the authority's, others the cluster's, and one's own from its secret."""
-    found = wanted(with_routes())
+    found = required_certificates(with_routes())
     project = a_key("web").project
     assert found == {
-        "shop.example.com": Wanted("shop.example.com", "acme https://acme.test/dir"),
-        "shop.internal": Wanted("shop.internal", LOCAL),
-        "own.example.com": Wanted(
+        "shop.example.com": RequiredCertificate("shop.example.com", "acme https://acme.test/dir"),
+        "shop.internal": RequiredCertificate("shop.internal", LOCAL_ISSUER),
+        "own.example.com": RequiredCertificate(
             "own.example.com", f"secret {project}/tls 010101010101", project, SECRET
         ),
     }
-    assert wanted(with_routes(has_proxies=False)) == {}
+    assert required_certificates(with_routes(has_proxies=False)) == {}
 
 
 def test_people_see_what_is_wrong_with_a_certificate() -> None:
@@ -86,13 +86,13 @@ def test_a_message_has_room_for_all_but_the_largest_routes() -> None:
         IngressRoute(f"a{n}.test", 80, headers=tuple((f"h{m}", text) for m in range(10)))
         for n in range(120)
     )
-    found = targets(with_routes((*large, *ROUTES)))
+    found = ingress_targets(with_routes((*large, *ROUTES)))
     assert {each.route for each in found} > set(ROUTES)
     message = DOWN.to_proto(IngressConfig(found))
     assert TARGETS_BYTES_MAX * 0.9 < message.ByteSize() <= TARGETS_BYTES_MAX
 
 
-PUBLIC: Final = Wanted("a.example.com", "acme x")
+PUBLIC: Final = RequiredCertificate("a.example.com", "acme x")
 HELD: Final = IngressKey("a.example.com", b"pem", b"", 0, "acme x", 0.0, 90.0)
 
 
@@ -102,14 +102,18 @@ HELD: Final = IngressKey("a.example.com", b"pem", b"", 0, "acme x", 0.0, 90.0)
         (None, PUBLIC, 0.0),
         (HELD, PUBLIC, 60.0),
         (HELD, replace(PUBLIC, issuer="acme y"), 0.0),
-        (replace(HELD, issuer="secret"), Wanted("a", "secret", "shop", SECRET), math.inf),
+        (
+            replace(HELD, issuer="secret"),
+            RequiredCertificate("a", "secret", "shop", SECRET),
+            math.inf,
+        ),
         (replace(HELD, problem="x", failures=1, failed_unix_s=70.0), PUBLIC, 130.0),
         (replace(HELD, problem="x", failures=0, failed_unix_s=70.0), PUBLIC, 75.0),
     ],
     ids=["none", "held", "other issuer", "own", "failed", "not ready"],
 )
 def test_certificates_are_renewed_at_two_thirds_of_their_life(
-    key: IngressKey | None, asked: Wanted, due_s: float
+    key: IngressKey | None, asked: RequiredCertificate, due_s: float
 ) -> None:
     """A failure delays the next try; another issuer is asked at once."""
     assert due_unix_s(key, asked) == due_s
@@ -118,7 +122,7 @@ def test_certificates_are_renewed_at_two_thirds_of_their_life(
 def test_an_authority_is_not_asked_more_often_than_it_allows() -> None:
     """Let's Encrypt takes five failures an hour for a name; later there are four a day."""
     tries, at_s = 1, 0.0
-    while (at_s := at_s + pause_s(tries)) < 3_600:
+    while (at_s := at_s + backoff_s(tries)) < 3_600:
         tries += 1
     assert tries <= 5
-    assert pause_s(1_000_000) == 6 * 3_600
+    assert backoff_s(1_000_000) == 6 * 3_600

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from dray.model import EnvVar, StoreRevision
 from dray.names import RequestId
-from dray.scheduler.leader.cleanup import KEPT_S, Leftovers
+from dray.scheduler.leader.cleanup import UNUSED_RETENTION_S, GarbageTracker
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.records import PendingRecord
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -29,24 +29,24 @@ def _snapshot(**revisions: int) -> Snapshot:
     )
 
 
-def _due(leftovers: Leftovers, snapshot: Snapshot, now_s: float) -> set[str]:
+def _due(leftovers: GarbageTracker, snapshot: Snapshot, now_s: float) -> set[str]:
     return {key for key, _ in leftovers.due(snapshot, now_s)}
 
 
 def test_what_was_stored_ahead_goes_after_a_time() -> None:
     """Its writer may still be at work before that; what was stored anew has all its time again."""
-    leftovers, snapshot = Leftovers(), _snapshot()
+    leftovers, snapshot = GarbageTracker(), _snapshot()
     assert _due(leftovers, snapshot, 0.0) == set()
-    assert _due(leftovers, snapshot, KEPT_S - 1) == set()
+    assert _due(leftovers, snapshot, UNUSED_RETENTION_S - 1) == set()
     again = replace(snapshot, mod_revisions={**snapshot.mod_revisions, STAGED: StoreRevision(9)})
-    assert _due(leftovers, again, KEPT_S) == {ENVIRONMENT, CLAIM}
-    assert _due(leftovers, again, 2 * KEPT_S) == {ENVIRONMENT, CLAIM, STAGED}
+    assert _due(leftovers, again, UNUSED_RETENTION_S) == {ENVIRONMENT, CLAIM}
+    assert _due(leftovers, again, 2 * UNUSED_RETENTION_S) == {ENVIRONMENT, CLAIM, STAGED}
 
 
 def test_an_environment_that_a_write_gave_up_goes_at_once() -> None:
     """Who wanted it from before that write must store it again."""
-    assert _due(Leftovers(), _snapshot(shop=8), 0.0) == {ENVIRONMENT}
-    assert _due(Leftovers(), _snapshot(shop=4), 0.0) == set()
+    assert _due(GarbageTracker(), _snapshot(shop=8), 0.0) == {ENVIRONMENT}
+    assert _due(GarbageTracker(), _snapshot(shop=4), 0.0) == set()
 
 
 def test_what_is_used_stays() -> None:
@@ -57,8 +57,8 @@ def test_what_is_used_stays() -> None:
         pending={"shop": PendingRecord(RequestId(an_id(1)))},
         services={a_key("gone"): a_record()},
     )
-    leftovers = Leftovers()
+    leftovers = GarbageTracker()
     assert _due(leftovers, snapshot, 0.0) == set()
-    assert _due(leftovers, snapshot, 2 * KEPT_S) == set()
+    assert _due(leftovers, snapshot, 2 * UNUSED_RETENTION_S) == set()
     assert leftovers.unfinished(snapshot) == []
     assert leftovers.unfinished(snapshot) == ["shop"]

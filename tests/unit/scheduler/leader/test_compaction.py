@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dray.model import StoreRevision
 from dray.scheduler.leader.compaction import (
-    EVERY_S,
+    COMPACTION_INTERVAL_S,
     GROWTH_BYTES,
-    KEEP_MIN_S,
-    KEEP_S,
-    LOOK_EVERY_S,
-    Compaction,
+    HISTORY_RETENTION_MIN_S,
+    HISTORY_RETENTION_S,
+    POLL_INTERVAL_S,
+    CompactionSchedule,
 )
 
 MIB = 1_048_576
@@ -19,12 +19,12 @@ class Clock:
     """Looks at a store that gets a revision a second."""
 
     def __init__(self) -> None:
-        self.compaction = Compaction()
+        self.compaction = CompactionSchedule()
         self.now_s = 1_000.0
 
     def look(self, size_bytes: int = MIB) -> StoreRevision | None:
         """Return what is to be forgotten after the time of one look."""
-        self.now_s += LOOK_EVERY_S
+        self.now_s += POLL_INTERVAL_S
         return self.compaction.due(StoreRevision(int(self.now_s)), size_bytes, self.now_s)
 
 
@@ -34,9 +34,9 @@ def test_history_is_forgotten_by_time() -> None:
     found = [(clock.now_s, due) for _ in range(100) if (due := clock.look()) is not None]
     assert len(found) >= 2
     for now_s, due in found:
-        assert now_s - LOOK_EVERY_S - due <= KEEP_S + LOOK_EVERY_S
-        assert now_s - due >= KEEP_S - LOOK_EVERY_S
-    assert found[1][0] - found[0][0] >= EVERY_S
+        assert now_s - POLL_INTERVAL_S - due <= HISTORY_RETENTION_S + POLL_INTERVAL_S
+        assert now_s - due >= HISTORY_RETENTION_S - POLL_INTERVAL_S
+    assert found[1][0] - found[0][0] >= COMPACTION_INTERVAL_S
 
 
 def test_history_is_forgotten_when_the_database_grows() -> None:
@@ -46,7 +46,7 @@ def test_history_is_forgotten_when_the_database_grows() -> None:
     assert clock.look() is None
     due = clock.look(MIB + GROWTH_BYTES)
     assert due is not None
-    assert clock.now_s - due >= KEEP_MIN_S
+    assert clock.now_s - due >= HISTORY_RETENTION_MIN_S
     assert clock.look(MIB + GROWTH_BYTES) is None, "growth counts from there"
 
 

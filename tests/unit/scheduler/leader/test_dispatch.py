@@ -8,7 +8,7 @@ from dray.clock import SystemClock
 from dray.model import ProjectSpec, StoreRevision
 from dray.names import NodeId
 from dray.node_messages import AssignmentPush
-from dray.scheduler.leader.dispatch import Dispatch
+from dray.scheduler.leader.dispatch import Dispatcher
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import a_node, a_record, a_snapshot, a_task, node_id
@@ -45,7 +45,7 @@ def at(snapshot: Snapshot, number: int, revision: int) -> Snapshot:
 async def test_a_node_is_told_what_it_does_not_know_yet() -> None:
     """All of them at first, then those whose assignment was written again."""
     streams = Streams()
-    dispatch = Dispatch(streams, SystemClock())
+    dispatch = Dispatcher(streams, SystemClock())
     snapshot = a_snapshot([a_record()], {1: [a_task(1)], 2: []})
     assert await dispatch.catch_up(snapshot) == 2
     assert sorted(streams.taken()) == [(node_id(1), 1), (node_id(2), 1)]
@@ -57,7 +57,7 @@ async def test_a_node_is_told_what_it_does_not_know_yet() -> None:
 async def test_what_was_committed_is_told_before_the_mirror_has_it() -> None:
     """And not again when the mirror shows it, nor taken back while it is behind."""
     streams = Streams()
-    dispatch = Dispatch(streams, SystemClock())
+    dispatch = Dispatcher(streams, SystemClock())
     snapshot = a_snapshot([a_record()], {1: [a_task(1)]})
     await dispatch.catch_up(snapshot)
     later = at(snapshot, 1, 9)
@@ -72,7 +72,7 @@ async def test_what_was_committed_is_told_before_the_mirror_has_it() -> None:
 async def test_a_change_of_a_project_reaches_the_nodes_that_run_it() -> None:
     """What tasks bring along has changed, though the assignment has not."""
     streams = Streams()
-    dispatch = Dispatch(streams, SystemClock())
+    dispatch = Dispatcher(streams, SystemClock())
     snapshot = a_snapshot([a_record()], {1: [a_task(1)], 2: []}, nodes=[a_node(3)])
     await dispatch.catch_up(snapshot)
     streams.taken()

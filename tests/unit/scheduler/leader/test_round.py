@@ -37,7 +37,7 @@ from dray.node_messages import (
     Welcome,
 )
 from dray.scheduler.leader.election.driver import LeaderTerm
-from dray.scheduler.leader.round import Rounds
+from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.streams import Link, NodeStreams
 from dray.scheduler.store.core import keys
@@ -87,7 +87,7 @@ class World:
         self.epoch = Epoch(1, 0)
         self.streams: NodeStreams | None = None
         self.links: list[Link] = []
-        self.leading: Rounds | None = None
+        self.leading: SchedulingLoop | None = None
 
     async def write(self, *operations: Operation) -> StoreRevision:
         """Commit as a user would."""
@@ -167,7 +167,7 @@ async def leading(executor: ThreadPoolExecutor) -> AsyncIterator[World]:
         registered=lambda: frozenset(world.mirror.snapshot.nodes),
     )
     world.streams = streams
-    rounds = Rounds(
+    rounds = SchedulingLoop(
         term,
         store=world.store,
         mirror=world.mirror,

@@ -8,7 +8,12 @@ import pytest
 
 from dray.model import ClusterLimits, ClusterRecord, Epoch, StoreRevision, string_map
 from dray.node_messages import Hello, Refused, RefusedReason
-from dray.scheduler.nodes.core.admission import Registration, foreign, refusal, registration
+from dray.scheduler.nodes.core.admission import (
+    Registration,
+    check_cluster_id,
+    check_hello,
+    find_or_register,
+)
 from dray.scheduler.nodes.core.subnets import subnet6_of, subnet_count, subnet_number, subnet_of
 from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -32,7 +37,7 @@ HELLO = Hello(replace(an_info(1), version="0.2.1"), 2, epoch=EPOCH, is_new=True)
 )
 def test_what_a_hello_is_refused_for(hello: Hello, reason: RefusedReason) -> None:
     """Each has its reason, and a sentence that names the node or its cluster."""
-    refused = refusal(hello, CLUSTER, EPOCH, "0.2.5")
+    refused = check_hello(hello, CLUSTER, EPOCH, "0.2.5")
     assert refused is not None
     assert refused.reason is reason
     assert "n1" in refused.message
@@ -49,17 +54,17 @@ def test_what_a_hello_is_refused_for(hello: Hello, reason: RefusedReason) -> Non
 )
 def test_what_a_hello_is_not_refused_for(hello: Hello) -> None:
     """A new node, one from before an election or a restore, and neighbouring versions."""
-    assert refusal(hello, CLUSTER, EPOCH, "0.2.5") is None
+    assert check_hello(hello, CLUSTER, EPOCH, "0.2.5") is None
 
 
 def test_a_node_of_another_cluster_is_refused() -> None:
     """One that names no cluster yet is not."""
-    refused = foreign(HELLO, an_id(99), CLUSTER)
+    refused = check_cluster_id(HELLO, an_id(99), CLUSTER)
     assert refused is not None
     assert refused.reason is RefusedReason.WRONG_CLUSTER
     assert "n1" in refused.message
-    assert foreign(HELLO, CLUSTER_ID, CLUSTER) is None
-    assert foreign(HELLO, "", CLUSTER) is None
+    assert check_cluster_id(HELLO, CLUSTER_ID, CLUSTER) is None
+    assert check_cluster_id(HELLO, "", CLUSTER) is None
 
 
 def with_registered(*numbers: int, cluster: ClusterRecord = CLUSTER) -> Snapshot:
@@ -76,18 +81,18 @@ def with_registered(*numbers: int, cluster: ClusterRecord = CLUSTER) -> Snapshot
 
 def test_where_machines_join_a_new_one_must_be_in_the_registry() -> None:
     """Else whoever was removed returns with a certificate that still holds. The first founds it."""
-    found = registration(HELLO, with_registered(2), 50.0, has_authority=True)
+    found = find_or_register(HELLO, with_registered(2), 50.0, has_authority=True)
     assert isinstance(found, Refused)
     assert found.reason is RefusedReason.NOT_REGISTERED
     assert "dray join" in found.message
     for numbers in ((1, 2), ()):
-        allowed = registration(HELLO, with_registered(*numbers), 50.0, has_authority=True)
+        allowed = find_or_register(HELLO, with_registered(*numbers), 50.0, has_authority=True)
         assert isinstance(allowed, Registration)
 
 
 def test_a_new_node_gets_the_lowest_free_subnet_and_its_name() -> None:
     """All three keys are created only if absent, in one transaction."""
-    found = registration(HELLO, with_registered(2, 3), 50.0)
+    found = find_or_register(HELLO, with_registered(2, 3), 50.0)
     assert isinstance(found, Registration)
     assert found.txn is not None
     assert found.record.subnet == "10.192.4.0/23"
@@ -101,7 +106,7 @@ def test_a_new_node_gets_the_lowest_free_subnet_and_its_name() -> None:
 
 def test_nodes_that_join_together_ask_for_different_subnets() -> None:
     """What another one is about to get is not asked for."""
-    found = registration(HELLO, with_registered(2, 3), 50.0, taken={2, 3})
+    found = find_or_register(HELLO, with_registered(2, 3), 50.0, taken={2, 3})
     assert isinstance(found, Registration)
     assert found.subnet == 4
     assert found.record.subnet == "10.192.8.0/23"
@@ -110,16 +115,16 @@ def test_nodes_that_join_together_ask_for_different_subnets() -> None:
 def test_a_registered_node_is_found_and_gains_labels() -> None:
     """The registry's labels win; new ones of the command line are added by compare-and-set."""
     snapshot = with_registered(1)
-    assert registration(HELLO, snapshot, 0.0) == Registration(a_node(1))
+    assert find_or_register(HELLO, snapshot, 0.0) == Registration(a_node(1))
     labelled = replace(HELLO, node=replace(HELLO.node, labels=string_map({"disk": "ssd"})))
-    found = registration(labelled, snapshot, 0.0)
+    found = find_or_register(labelled, snapshot, 0.0)
     assert isinstance(found, Registration)
     assert found.record.labels == (("disk", "ssd"),)
     assert found.txn is not None
     assert [type(operation) for operation in found.txn.operations] == [Put]
     assert found.txn.compares[0].revision == 7
     known = replace(snapshot, nodes={node_id(1): a_node(1, labels={"disk": "hdd"})})
-    assert registration(labelled, known, 0.0) == Registration(a_node(1, labels={"disk": "hdd"}))
+    assert find_or_register(labelled, known, 0.0) == Registration(a_node(1, labels={"disk": "hdd"}))
 
 
 @pytest.mark.parametrize(
@@ -155,7 +160,7 @@ def test_a_registered_node_is_found_and_gains_labels() -> None:
 )
 def test_who_is_not_registered(hello: Hello, snapshot: Snapshot, reason: RefusedReason) -> None:
     """Each refusal has its reason; nothing is written."""
-    refused = registration(hello, snapshot, 0.0)
+    refused = find_or_register(hello, snapshot, 0.0)
     assert isinstance(refused, Refused)
     assert refused.reason is reason
 

@@ -26,7 +26,7 @@ from dray.model import (
     SessionAffinity,
     VolumeSpec,
 )
-from dray.scheduler.nodes.core.assignment_push import assignment_push
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from tests.builders import a_key, a_record, a_service, a_slot, a_snapshot, a_task, node_id
@@ -69,7 +69,7 @@ def with_task(record: ServiceRecord, *pins: VolumePin) -> Snapshot:
 
 def parts(snapshot: Snapshot) -> ProjectParts:
     """Return what node n1 is told of the one project."""
-    share = assignment_push(snapshot, node_id(1))
+    share = build_assignment_push(snapshot, node_id(1))
     assert share is not None
     (found,) = share.projects
     return found
@@ -77,14 +77,14 @@ def parts(snapshot: Snapshot) -> ProjectParts:
 
 def test_a_node_that_was_never_assigned_anything_is_told_nothing() -> None:
     """Unknown is not empty."""
-    assert assignment_push(a_snapshot(), node_id(1)) is None
+    assert build_assignment_push(a_snapshot(), node_id(1)) is None
 
 
 def test_tasks_come_with_what_they_run_and_what_that_needs() -> None:
     """Only the networks, volumes and contents that the tasks use; credentials in any case."""
     record = replace(a_record(with_everything()), vip="10.224.0.1")
     snapshot = with_task(record)
-    share = assignment_push(snapshot, node_id(1))
+    share = build_assignment_push(snapshot, node_id(1))
     assert share is not None
     assert share.assignment.specs == (record.spec_entry,)
     assert parts(snapshot) == ProjectParts(
@@ -178,7 +178,7 @@ def test_an_older_task_comes_with_the_revision_that_it_runs() -> None:
         {1: [a_task(1), a_task(2, a_slot(2), revision=2)]},
     )
     snapshot = replace(snapshot, revisions={(a_key(), ServiceRevision(1)): old})
-    share = assignment_push(snapshot, node_id(1))
+    share = build_assignment_push(snapshot, node_id(1))
     assert share is not None
     assert [spec.service_revision for spec in share.assignment.specs] == [1, 2]
     assert share.projects == (ProjectParts("shop"),)
@@ -192,7 +192,7 @@ def test_what_was_changed_in_place_holds_for_older_tasks() -> None:
         newest = replace(a_record(a_service(dray=sticky), revision=2), vip=vip)
         snapshot = a_snapshot([newest], {1: [a_task(1)]})
         snapshot = replace(snapshot, revisions={(a_key(), ServiceRevision(1)): old})
-        share = assignment_push(snapshot, node_id(1))
+        share = build_assignment_push(snapshot, node_id(1))
         assert share is not None
         (entry,) = share.assignment.specs
         assert (entry.service_revision, entry.client_ip_affinity) == (1, True)

@@ -7,13 +7,13 @@ import pytest
 from dray.model import NodeCondition, ReachKind
 from dray.scheduler.nodes.core.conditions import (
     ABSENT_AFTER_S,
-    AGENT_DOWN_S,
-    HOLD_S,
+    AGENT_DOWN_TIMEOUT_S,
+    FEW_REPORTERS_HOLD_S,
     ISOLATED_AFTER_S,
-    REBOOT_S,
-    STALLED_S,
+    REBOOT_TIMEOUT_S,
+    STALLED_TIMEOUT_S,
     Evidence,
-    Finding,
+    ProbeFinding,
     Stream,
     StreamKind,
     node_condition,
@@ -27,18 +27,20 @@ NONE = Stream(StreamKind.NONE, 0.0)
 LEFT = Stream(StreamKind.LEFT, NOW_S)
 LONG_LOST = Stream(StreamKind.LOST, 0.0)
 REBOOTING = Stream(StreamKind.REBOOTING, NOW_S - 60.0)
-LONG_REBOOTING = Stream(StreamKind.REBOOTING, NOW_S - REBOOT_S)
+LONG_REBOOTING = Stream(StreamKind.REBOOTING, NOW_S - REBOOT_TIMEOUT_S)
 
 A, S, R, T = ReachKind.ANSWERED, ReachKind.SILENT, ReachKind.REFUSED, ReachKind.ACCEPTED
 C = NodeCondition
 
 
-def found(*reaches: ReachKind, for_s: float = 0.5, has_met: bool = True) -> tuple[Finding, ...]:
+def found(
+    *reaches: ReachKind, for_s: float = 0.5, has_met: bool = True
+) -> tuple[ProbeFinding, ...]:
     """Return one finding of each reporter, all of the same age."""
     return tuple(a_finding(reach, NOW_S - for_s, has_met=has_met) for reach in reaches)
 
 
-def said(reporters: int, *findings: Finding, may_judge: bool = True) -> Evidence:
+def said(reporters: int, *findings: ProbeFinding, may_judge: bool = True) -> Evidence:
     """Return evidence of a leader that may judge and is not cut off."""
     return Evidence(reporters, findings, may_judge, half_since_s=NOW_S - 1.0)
 
@@ -78,11 +80,11 @@ ROWS = {
         C.UNKNOWN,
     ),
     # … for long
-    "stalled for long": (LONG_LOST, said(5, *found(T, T, for_s=STALLED_S)), C.DOWN),
+    "stalled for long": (LONG_LOST, said(5, *found(T, T, for_s=STALLED_TIMEOUT_S)), C.DOWN),
     "stalled, not yet": (LONG_LOST, said(5, *found(T, T, for_s=19.9)), C.STALLED),
     "stalled for long, lost just now": (LOST, said(5, *found(T, T, for_s=60)), C.STALLED),
     "stalled for long, one witness": (LONG_LOST, said(5, *found(T, for_s=60)), C.STALLED),
-    "agent down for long": (LONG_LOST, said(5, *found(R, R, for_s=AGENT_DOWN_S)), C.DOWN),
+    "agent down for long": (LONG_LOST, said(5, *found(R, R, for_s=AGENT_DOWN_TIMEOUT_S)), C.DOWN),
     "agent down, not yet": (LONG_LOST, said(5, *found(R, R, for_s=29.9)), C.AGENT_DOWN),
     "agent down for long, heard": (LONG_LOST, said(5, *found(R, R, A, for_s=60)), C.UNREACHABLE),
     # no stream in this term
@@ -133,8 +135,8 @@ def test_a_node_that_nobody_has_seen_since_its_boot_is_absent_after_a_minute(
 def test_with_few_reporters_nobody_is_judged_for_15_s(stream: Stream, reach: ReachKind) -> None:
     """It may be the leader that is cut off: it holds, then judges as ever."""
     findings = found(reach, reach, for_s=500)
-    held = Evidence(2, findings, few_since_s=NOW_S - HOLD_S + 0.1)
+    held = Evidence(2, findings, few_since_s=NOW_S - FEW_REPORTERS_HOLD_S + 0.1)
     assert node_condition(stream, held, NOW_S) is C.UNKNOWN
-    over = Evidence(2, findings, few_since_s=NOW_S - HOLD_S)
+    over = Evidence(2, findings, few_since_s=NOW_S - FEW_REPORTERS_HOLD_S)
     plain = Evidence(2, findings)
     assert node_condition(stream, over, NOW_S) is node_condition(stream, plain, NOW_S)

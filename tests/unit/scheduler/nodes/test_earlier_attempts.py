@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dray.model import AttemptReport, AttemptState
 from dray.node_messages import AttemptReports
-from dray.scheduler.nodes.core.observations import EARLIER_MAX, Observations
+from dray.scheduler.nodes.core.observations import EARLIER_ATTEMPTS_MAX, Observations
 from tests.builders import node_id, task_id
 
 
@@ -26,7 +26,7 @@ def test_former_attempts_are_kept_newest_first() -> None:
         told(memory, report(attempt, AttemptState.RUNNING))
         told(memory, report(attempt, AttemptState.FAILED, exit_code=attempt))
     kept = memory.earlier()[task_id(1)]
-    assert [each.exit_code for each in kept] == list(range(13, 13 - EARLIER_MAX, -1))
+    assert [each.exit_code for each in kept] == list(range(13, 13 - EARLIER_ATTEMPTS_MAX, -1))
     assert memory.observed().attempts[task_id(1)].exit_code == 14
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dray.model import SlotKey
 from dray.node_messages import GrantClaim, GrantRequest
-from dray.scheduler.nodes.core.grants import GrantBook
-from dray.scheduler.planning.reconcile.inputs.situation import SINGLETON_MARGIN_S
+from dray.scheduler.nodes.core.singleton_leases import SingletonLeaseTable
+from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_MARGIN_S
 from tests.builders import node_id, task_id
 
 SLOT = SlotKey("shop", "web", 1)
@@ -13,7 +13,12 @@ LATER_S = 1_000.0  # long after the election, at 0
 
 
 def wait_s(
-    book: GrantBook, number: int, at_s: float, *, is_held: bool = False, is_complete: bool = True
+    book: SingletonLeaseTable,
+    number: int,
+    at_s: float,
+    *,
+    is_held: bool = False,
+    is_complete: bool = True,
 ) -> float:
     """Ask for the slot for the task and node of a number; return how long it has to wait."""
     claim = GrantClaim(task_id(number), SLOT, is_held)
@@ -24,7 +29,7 @@ def wait_s(
 
 def test_another_task_waits_until_the_last_grant_has_run_out() -> None:
     """Each request of the holder puts that off."""
-    book = GrantBook(0.0)
+    book = SingletonLeaseTable(0.0)
     assert wait_s(book, 1, LATER_S) == 0.0
     assert wait_s(book, 2, LATER_S + 1.0) == SINGLETON_MARGIN_S - 1.0
     assert wait_s(book, 1, LATER_S + 5.0) == 0.0
@@ -35,7 +40,7 @@ def test_another_task_waits_until_the_last_grant_has_run_out() -> None:
 
 def test_a_slot_is_free_when_its_task_is_over() -> None:
     """Its node says so by no longer naming it in a complete request."""
-    book = GrantBook(0.0)
+    book = SingletonLeaseTable(0.0)
     assert wait_s(book, 1, LATER_S) == 0.0
     book.answer(node_id(1), GrantRequest(2, is_complete=False), LATER_S)
     assert wait_s(book, 2, LATER_S) > 0.0
@@ -45,9 +50,9 @@ def test_a_slot_is_free_when_its_task_is_over() -> None:
 
 def test_a_new_leader_lets_go_on_what_runs() -> None:
     """Who holds a grant of the last one is alone; others wait until all of those have run out."""
-    book = GrantBook(0.0)
+    book = SingletonLeaseTable(0.0)
     assert wait_s(book, 1, 1.0, is_held=True) == 0.0
     assert wait_s(book, 2, 1.0) == SINGLETON_MARGIN_S
-    book = GrantBook(0.0)
+    book = SingletonLeaseTable(0.0)
     assert wait_s(book, 2, 1.0) == SINGLETON_MARGIN_S - 1.0
     assert wait_s(book, 2, SINGLETON_MARGIN_S) == 0.0

@@ -11,7 +11,7 @@ from dray.model import StoreRevision
 from dray.names import SchedulerId
 from dray.node_messages import Hello
 from dray.scheduler.nodes.core.observations import Observations
-from dray.scheduler.nodes.roles import KEPT_S, Roles, keep_roles
+from dray.scheduler.nodes.roles import MANAGER_ROLE_GRACE_S, RoleTracker, sync_node_roles
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import LEADER, node_key
@@ -47,13 +47,13 @@ def names(records):
 def test_a_machine_with_a_scheduler_is_a_manager(address):
     """It is known by its address, or by the node's name."""
     nodes = a_node(1), a_node(2), a_node(3)
-    found = Roles().changed(cluster(*nodes, schedulers=[address]), seen(1, 2, 3), 0.0)
+    found = RoleTracker().changed(cluster(*nodes, schedulers=[address]), seen(1, 2, 3), 0.0)
     assert names(found) == {"n2": True}
 
 
 def test_the_only_node_is_a_manager():
     """Wherever the scheduler is; as soon as there is another node, only with a scheduler."""
-    roles = Roles()
+    roles = RoleTracker()
     assert names(roles.changed(cluster(a_node(1)), seen(1), 0.0)) == {"n1": True}
     two = cluster(a_node(1, is_manager=True), a_node(2), schedulers=["127.0.0.2:7400"])
     assert names(roles.changed(two, seen(1, 2), 1.0)) == {"n1": False, "n2": True}
@@ -61,26 +61,26 @@ def test_the_only_node_is_a_manager():
 
 def test_a_manager_stays_one_for_a_while():
     """Its scheduler may restart as often as it likes; the time begins again with each."""
-    roles, nodes = Roles(), (a_node(1, is_manager=True), a_node(2))
+    roles, nodes = RoleTracker(), (a_node(1, is_manager=True), a_node(2))
     without, back = cluster(*nodes), cluster(*nodes, schedulers=["127.0.0.1:7400"])
     everybody = seen(1, 2)
     assert roles.changed(without, everybody, 0.0) == []
-    assert roles.changed(without, everybody, KEPT_S - 1) == []
-    assert roles.changed(back, everybody, KEPT_S) == []
-    assert roles.changed(without, everybody, KEPT_S + 1) == []
-    assert roles.changed(without, everybody, 2 * KEPT_S) == []
-    assert names(roles.changed(without, everybody, 2 * KEPT_S + 1)) == {"n1": False}
+    assert roles.changed(without, everybody, MANAGER_ROLE_GRACE_S - 1) == []
+    assert roles.changed(back, everybody, MANAGER_ROLE_GRACE_S) == []
+    assert roles.changed(without, everybody, MANAGER_ROLE_GRACE_S + 1) == []
+    assert roles.changed(without, everybody, 2 * MANAGER_ROLE_GRACE_S) == []
+    assert names(roles.changed(without, everybody, 2 * MANAGER_ROLE_GRACE_S + 1)) == {"n1": False}
 
 
 def test_nothing_follows_from_silence():
     """A node that has not connected keeps its role, and an entry that is damaged is left alone."""
-    roles, nodes = Roles(), (a_node(1, is_manager=True), a_node(2))
-    for now_s in (0.0, KEPT_S):
+    roles, nodes = RoleTracker(), (a_node(1, is_manager=True), a_node(2))
+    for now_s in (0.0, MANAGER_ROLE_GRACE_S):
         assert roles.changed(cluster(*nodes), seen(2), now_s) == []
     damaged = replace(
         cluster(*nodes, schedulers=["127.0.0.2:7400"]), damaged={node_key(node_id(2)): "cut off"}
     )
-    assert roles.changed(damaged, seen(1, 2), KEPT_S) == []
+    assert roles.changed(damaged, seen(1, 2), MANAGER_ROLE_GRACE_S) == []
 
 
 @pytest.mark.parametrize("leads", [True, False])
@@ -98,7 +98,7 @@ async def test_only_the_leader_writes(leads):
     log = get_logger("nodes")
     streams = NodeStreams(epoch, clock=clock, log=log, registered=frozenset)
     streams.observations.connected(Hello(an_info(1)), 0.0)
-    task = asyncio.create_task(keep_roles(store, lambda: snapshot, streams, clock, log))
+    task = asyncio.create_task(sync_node_roles(store, lambda: snapshot, streams, clock, log))
     await clock.advance(2.0)
     task.cancel()
     await asyncio.wait({task})

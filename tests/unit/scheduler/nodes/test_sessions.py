@@ -36,24 +36,24 @@ from dray.node_messages import (
     Up,
     Welcome,
 )
-from dray.scheduler.nodes.core.conditions import LOSSY_HOLD_S, REBOOT_S
-from dray.scheduler.nodes.core.observations import LOSSY_S, ConditionChange, Observations
+from dray.scheduler.nodes.core.conditions import LOSSY_HOLD_S, REBOOT_TIMEOUT_S
+from dray.scheduler.nodes.core.observations import LOSSY_PERIOD_S, ConditionChange, Observations
 from dray.scheduler.nodes.core.sessions import (
-    LATE_S,
-    PONG_SURELY_S,
-    PONG_WITHIN_S,
-    TICK_S,
+    LATE_TICK_S,
+    PONG_TIMEOUT_S,
+    PONG_TIMEOUT_WITH_WITNESSES_S,
+    TICK_INTERVAL_S,
     Assigned,
-    Changed,
     Closed,
+    ConditionsChanged,
     Effect,
     EndStream,
-    Judged,
     Opened,
-    Push,
     Received,
+    RoundNeeded,
+    SendAssignment,
+    SendMessage,
     Sessions,
-    Tell,
     Ticked,
 )
 from tests.builders import (
@@ -113,7 +113,7 @@ class Term:
         evidence = WitnessEvidence(reporter, node_id(number), 1, reach, 0.0, 1.0)
         self.say(stream, EvidenceReport(False, (evidence,)))
 
-    def tick(self, duration_s: float = TICK_S) -> list[Effect]:
+    def tick(self, duration_s: float = TICK_INTERVAL_S) -> list[Effect]:
         """Let time pass in one step."""
         self.now_s += duration_s
         registered = frozenset(map(node_id, range(1, self.nodes + 1)))
@@ -122,7 +122,7 @@ class Term:
     def run(self, duration_s: float) -> list[Effect]:
         """Let time pass in steps of a tick."""
         effects: list[Effect] = []
-        for _ in range(round(duration_s / TICK_S)):
+        for _ in range(round(duration_s / TICK_INTERVAL_S)):
             effects += self.tick()
         return effects
 
@@ -146,11 +146,11 @@ def test_a_node_is_welcomed_and_told_what_the_store_holds() -> None:
     term = Term()
     push = a_push(1, 5, 1)
     assert term.open(1, 7, push=push) == [
-        Tell(7, a_welcome(1)),
-        Push(7, push),
-        Changed(node_id(1)),
+        SendMessage(7, a_welcome(1)),
+        SendAssignment(7, push),
+        RoundNeeded(node_id(1)),
     ]
-    assert term.open(2, 8) == [Tell(8, a_welcome(2)), Changed(node_id(2))]
+    assert term.open(2, 8) == [SendMessage(8, a_welcome(2)), RoundNeeded(node_id(2))]
 
 
 def test_nodes_with_a_stream_are_known_by_id_and_by_who_comes_next() -> None:
@@ -170,7 +170,7 @@ def test_what_was_dispatched_while_a_node_was_away_reaches_it() -> None:
     term = Term()
     new, old = a_push(1, 9, 1, 2), a_push(1, 5, 1)
     assert term.sessions.handle(Assigned(new), 0.0) == []
-    assert Push(1, new) in term.open(1, 1, push=old)
+    assert SendAssignment(1, new) in term.open(1, 1, push=old)
     assert term.sessions.handle(Assigned(old), 0.0) == []
 
 
@@ -183,10 +183,10 @@ def test_a_refused_assignment_is_known_until_one_is_accepted() -> None:
     def known() -> str:
         return term.observations.observed().nodes[node_id(1)].refused
 
-    assert term.say(1, refused) == [Changed(node_id(1))]
+    assert term.say(1, refused) == [RoundNeeded(node_id(1))]
     assert known() == "the disk is full"
     assert term.say(1, refused) == []
-    assert term.say(1, accepted) == [Changed(node_id(1))]
+    assert term.say(1, accepted) == [RoundNeeded(node_id(1))]
     assert known() == ""
     assert term.say(1, accepted) == []
 
@@ -197,7 +197,7 @@ def test_how_far_a_start_has_come_wakes_no_round() -> None:
 
     def wakes(state: AttemptState, attempt: int = 1, reason: str = "") -> bool:
         report = AttemptReport(task_id(1), attempt, state, reason=reason)
-        return term.say(1, AttemptReports(False, (report,))) == [Changed(node_id(1))]
+        return term.say(1, AttemptReports(False, (report,))) == [RoundNeeded(node_id(1))]
 
     term.say(1, AttemptReports(True))
     assert not wakes(AttemptState.PENDING)
@@ -216,7 +216,7 @@ def test_an_assignment_is_pushed_once() -> None:
     term.open(1, 1, push=push)
     assert term.sessions.handle(Assigned(a_push(1, 9, 1)), 0.0) == []
     changed = replace(push, projects=(ProjectParts("shop"),))
-    assert term.sessions.handle(Assigned(changed), 0.0) == [Push(1, changed)]
+    assert term.sessions.handle(Assigned(changed), 0.0) == [SendAssignment(1, changed)]
     assert term.sessions.pushes[node_id(1)] == changed
 
 
@@ -244,22 +244,22 @@ def test_a_lower_life_may_connect_when_the_higher_one_is_gone() -> None:
     term = Term()
     term.open(1, 1, life=5)
     term.sessions.handle(Closed(1), term.now_s)
-    assert isinstance(term.open(1, 2, life=4)[0], Tell)
+    assert isinstance(term.open(1, 2, life=4)[0], SendMessage)
 
 
 def test_a_suspect_is_pinged_and_lost_after_a_second_of_silence() -> None:
     """One report is enough to ask; the answer decides."""
     term = settled()
     term.miss(2, 1)
-    assert term.tick() == [Tell(1, Ping(1))]
+    assert term.tick() == [SendMessage(1, Ping(1))]
     term.say(1, Pong(1))
-    asked_again = [effect for effect in term.run(0.9) if isinstance(effect, Tell)]
+    asked_again = [effect for effect in term.run(0.9) if isinstance(effect, SendMessage)]
     assert asked_again == []
-    assert term.run(0.3)[0] == Tell(1, Ping(2))
+    assert term.run(0.3)[0] == SendMessage(1, Ping(2))
     term.say(1, Pong(2))
     assert term.condition(1) is NodeCondition.READY
     term.miss(3, 1)
-    term.run(2 * PONG_WITHIN_S + 0.5)
+    term.run(2 * PONG_TIMEOUT_S + 0.5)
     assert term.condition(1) is NodeCondition.DOWN
     assert term.sessions.stream_of(node_id(1)) is None
     term.say(1, Pong(99))
@@ -274,7 +274,7 @@ def test_a_stopped_node_is_down_within_seconds() -> None:
     term.miss(3, 1)
     effects = term.run(1.3)
     change = ConditionChange(node_id(1), NodeCondition.READY, NodeCondition.DOWN)
-    assert Judged((change,)) in effects
+    assert ConditionsChanged((change,)) in effects
 
 
 def test_a_node_that_a_third_witness_finds_silent_is_down_sooner() -> None:
@@ -289,14 +289,14 @@ def test_a_node_that_a_third_witness_finds_silent_is_down_sooner() -> None:
             term.miss(stream, 1)
         if last is not ReachKind.SILENT:
             term.miss(5, 1, last)
-        term.run(PONG_SURELY_S + 2 * TICK_S)
+        term.run(PONG_TIMEOUT_WITH_WITNESSES_S + 2 * TICK_INTERVAL_S)
         assert (term.sessions.stream_of(node_id(1)) is None) is is_sooner, last
         assert (term.condition(1) is NodeCondition.DOWN) is is_sooner, last
 
 
 @pytest.mark.parametrize(
     ("nodes", "alarm_age_s", "held_s"),
-    [(2, 5.0, 2 * LOSSY_HOLD_S), (3, 5.0, LOSSY_HOLD_S), (3, LOSSY_S, 0.0), (4, 5.0, 0.0)],
+    [(2, 5.0, 2 * LOSSY_HOLD_S), (3, 5.0, LOSSY_HOLD_S), (3, LOSSY_PERIOD_S, 0.0), (4, 5.0, 0.0)],
 )
 def test_after_a_false_alarm_few_witnesses_are_believed_later(
     nodes: int, alarm_age_s: float, held_s: float
@@ -321,17 +321,17 @@ def test_after_a_false_alarm_few_witnesses_are_believed_later(
 
 def test_only_while_every_node_is_ready_and_reached_nothing_is_to_be_judged() -> None:
     """Then a tick may come late, and what comes next is judged as soon as ever."""
-    assert not Term().sessions.is_calm
+    assert not Term().sessions.is_stable
     term = settled()
-    before = term.sessions.is_calm
+    before = term.sessions.is_stable
     term.now_s += 1.0  # without a tick
     term.miss(2, 1)
-    assert (before, term.sessions.is_calm) == (True, False)
+    assert (before, term.sessions.is_stable) == (True, False)
     term.miss(3, 1)
-    assert term.tick(0.0) == [Tell(1, Ping(1))]
-    term.run(PONG_WITHIN_S + TICK_S)
+    assert term.tick(0.0) == [SendMessage(1, Ping(1))]
+    term.run(PONG_TIMEOUT_S + TICK_INTERVAL_S)
     assert term.condition(1) is NodeCondition.DOWN
-    assert not term.sessions.is_calm
+    assert not term.sessions.is_stable
 
 
 def test_a_leader_that_was_asleep_gives_time_again() -> None:
@@ -339,8 +339,8 @@ def test_a_leader_that_was_asleep_gives_time_again() -> None:
     term = settled()
     term.miss(2, 1)
     term.miss(3, 1)
-    assert term.tick() == [Tell(1, Ping(1))]
-    term.tick(4.0 + LATE_S)
+    assert term.tick() == [SendMessage(1, Ping(1))]
+    term.tick(4.0 + LATE_TICK_S)
     assert term.condition(1) is NodeCondition.READY
     term.say(1, Pong(1))
     term.run(1.0)
@@ -401,7 +401,7 @@ def test_a_machine_that_restarts_keeps_its_tasks_for_two_minutes() -> None:
     term.sessions.handle(Closed(1), term.now_s)
     term.miss(2, 1)
     term.miss(3, 1)
-    term.run(REBOOT_S - 1.0)
+    term.run(REBOOT_TIMEOUT_S - 1.0)
     assert term.condition(1) is NodeCondition.AGENT_DOWN
     term.run(2.0)
     assert term.condition(1) is NodeCondition.DOWN
@@ -426,7 +426,7 @@ def test_the_end_of_a_stream_says_nothing() -> None:
     """What was reported stays; the node is unreachable while a peer hears it."""
     term = settled()
     report = AttemptReport(task_id(1), 1, AttemptState.RUNNING)
-    assert term.say(1, AttemptReports(True, (report,))) == [Changed(node_id(1))]
+    assert term.say(1, AttemptReports(True, (report,))) == [RoundNeeded(node_id(1))]
     term.miss(2, 1, ReachKind.ANSWERED)
     term.sessions.handle(Closed(1), term.now_s)
     term.run(30.0)
@@ -467,13 +467,13 @@ def test_a_node_that_reports_changes_of_nothing_is_asked_for_everything_once() -
     term.open(1, 1)
     part = AttemptReports(False, (AttemptReport(task_id(1), 1, AttemptState.RUNNING),))
     (asked, changed) = term.say(1, part)
-    assert isinstance(asked, Tell)
+    assert isinstance(asked, SendMessage)
     assert isinstance(asked.message, Resync)
-    assert changed == Changed(node_id(1))
+    assert changed == RoundNeeded(node_id(1))
     assert term.say(1, part) == []
     term.say(1, replace(part, is_complete=True))
     term.open(1, 2, life=2)
-    assert isinstance(term.say(2, part)[0], Tell), "another life says everything again"
+    assert isinstance(term.say(2, part)[0], SendMessage), "another life says everything again"
 
 
 def test_reports_only_grow_and_complete_ones_replace() -> None:
@@ -485,7 +485,7 @@ def test_reports_only_grow_and_complete_ones_replace() -> None:
     term.say(1, AttemptReports(False, (replace(running, attempt=1, state=AttemptState.FAILED),)))
     assert reports(term) == {(task_id(1), 2, "RUNNING"), (task_id(2), 1, "RUNNING")}
     before = term.observations.observed()
-    assert term.say(1, AttemptReports(True, (other,))) == [Changed(node_id(1))]
+    assert term.say(1, AttemptReports(True, (other,))) == [RoundNeeded(node_id(1))]
     assert reports(term) == {(task_id(2), 1, "RUNNING")}
     assert set(before.attempts) == {task_id(1), task_id(2)}
     term.say(1, AttemptReports(False, forgotten_tasks=(task_id(2),)))

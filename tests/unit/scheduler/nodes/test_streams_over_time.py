@@ -17,7 +17,7 @@ from dray.node_messages import (
     RefusedReason,
     Welcome,
 )
-from dray.scheduler.nodes.streams import ORIGINAL_TIMEOUT_S, NodeStreams
+from dray.scheduler.nodes.streams import CLONE_CHECK_TIMEOUT_S, NodeStreams
 from tests.builders import CLUSTER_ID, an_id, an_info, node_id, task_id
 
 NODE, ADDRESS, ELSEWHERE = node_id(1), "192.0.2.2", "192.0.2.3"
@@ -80,7 +80,7 @@ async def test_a_restart_and_a_reboot_are_no_copies():
     streams, _ = await connect(clock)
     assert await streams.find_original(NODE, "original", ADDRESS) == ""
     finding = asyncio.create_task(streams.find_original(NODE, "next boot", ELSEWHERE))
-    await clock.advance(ORIGINAL_TIMEOUT_S)
+    await clock.advance(CLONE_CHECK_TIMEOUT_S)
     assert await finding == ""
     assert faults(streams) == {}
 

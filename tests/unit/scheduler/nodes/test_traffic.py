@@ -9,7 +9,7 @@ import pytest
 
 from dray.model import DURATIONS_S, RequestCounts, RouteRequests, ServiceKey, ServiceRevision
 from dray.names import TaskId
-from dray.scheduler.nodes.core.traffic import RATES_OVER_S, Tally, Traffic
+from dray.scheduler.nodes.core.traffic import RATE_WINDOW_S, RequestTally, Traffic
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from tests.builders import a_task, node_id, task_id
 
@@ -43,16 +43,16 @@ def test_rates_are_of_the_last_minute_and_of_this_term() -> None:
     traffic.take(node_id(1), [replace(ONE, requests=40, errors=3, durations=(40,))], 10.0)
     rates = traffic.rates(20.0)
     assert rates.passed_s == 20.0
-    assert rates.routes == {(WEB, URL): Tally(30, 1, (30,))}
-    assert (rates.of_service(WEB), rates.tasks) == (1.5, {task_id(1): 30})
-    assert not traffic.rates(20.0 + 2 * RATES_OVER_S).routes
+    assert rates.routes == {(WEB, URL): RequestTally(30, 1, (30,))}
+    assert (rates.service_logs(WEB), rates.tasks) == (1.5, {task_id(1): 30})
+    assert not traffic.rates(20.0 + 2 * RATE_WINDOW_S).routes
 
 
 def test_the_time_that_most_requests_took() -> None:
     """Within the class that it falls into; what took longer than all classes took that long."""
     classes = [0] * len(DURATIONS_S)
     classes[0], classes[4] = 90, 10
-    assert Tally(100, 0, tuple(classes)).percentile_s(95) == pytest.approx(0.015)
+    assert RequestTally(100, 0, tuple(classes)).percentile_s(95) == pytest.approx(0.015)
     classes[-1] = 100
-    assert Tally(200, 0, tuple(classes)).percentile_s(95) == 10.0
-    assert Tally().percentile_s(95) == 0.0
+    assert RequestTally(200, 0, tuple(classes)).percentile_s(95) == 10.0
+    assert RequestTally().percentile_s(95) == 0.0

@@ -11,7 +11,7 @@ import pytest
 from dray.addresses import HostPort
 from dray.errors import Unavailable
 from dray.log import get_logger
-from dray.scheduler.store.etcd.calls import Effect, Endpoint, Endpoints, EtcdLimits, NotDone
+from dray.scheduler.store.etcd.calls import Effect, Endpoint, Endpoints, EtcdLimits, NotApplied
 from tests.simulation.scheduler.loop import VirtualLoop, run_virtual
 
 
@@ -27,7 +27,7 @@ class Machine:
         now_s = asyncio.get_running_loop().time()
         await asyncio.sleep(min(connect_s, max(0.0, self._up_at_s - now_s)))
         if now_s + connect_s < self._up_at_s:
-            raise NotDone(f"{self.address}: no connection in {connect_s:g} s")
+            raise NotApplied(f"{self.address}: no connection in {connect_s:g} s")
 
 
 def called_after_s(monkeypatch: pytest.MonkeyPatch, *slow_s: float) -> tuple[float, int]:

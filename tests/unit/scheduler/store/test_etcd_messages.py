@@ -16,7 +16,7 @@ from dray.errors import (
     ResourceExhausted,
 )
 from dray.model import StoreRevision
-from dray.scheduler.store.etcd.errors import Verdict, refusal, verdict
+from dray.scheduler.store.etcd.errors import FailureKind, classify_failure, refusal_error
 from dray.scheduler.store.etcd.messages import (
     change_of,
     item_of,
@@ -129,23 +129,27 @@ def test_member_shows_its_own_alarms_only() -> None:
 @pytest.mark.parametrize(
     ("code", "details", "expected"),
     [
-        (Code.UNAVAILABLE, "failed to connect to all addresses; last error: x", Verdict.NOT_DONE),
-        (Code.UNAVAILABLE, "etcdserver: no leader", Verdict.NOT_DONE),
-        (Code.UNKNOWN, "raft proposal dropped", Verdict.NOT_DONE),
-        (Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests", Verdict.NOT_DONE),
-        (Code.UNAVAILABLE, "Socket closed", Verdict.LOST),
-        (Code.UNAVAILABLE, "etcdserver: request timed out", Verdict.LOST),
-        (Code.UNAVAILABLE, "etcdserver: leader changed", Verdict.LOST),
-        (Code.DEADLINE_EXCEEDED, "Deadline Exceeded", Verdict.LOST),
-        (Code.INTERNAL, "Received RST_STREAM with error code 2", Verdict.LOST),
-        (Code.UNKNOWN, "anything", Verdict.LOST),
-        (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded", Verdict.REFUSED),
-        (Code.NOT_FOUND, "etcdserver: requested lease not found", Verdict.REFUSED),
+        (
+            Code.UNAVAILABLE,
+            "failed to connect to all addresses; last error: x",
+            FailureKind.NOT_DONE,
+        ),
+        (Code.UNAVAILABLE, "etcdserver: no leader", FailureKind.NOT_DONE),
+        (Code.UNKNOWN, "raft proposal dropped", FailureKind.NOT_DONE),
+        (Code.RESOURCE_EXHAUSTED, "etcdserver: too many requests", FailureKind.NOT_DONE),
+        (Code.UNAVAILABLE, "Socket closed", FailureKind.LOST),
+        (Code.UNAVAILABLE, "etcdserver: request timed out", FailureKind.LOST),
+        (Code.UNAVAILABLE, "etcdserver: leader changed", FailureKind.LOST),
+        (Code.DEADLINE_EXCEEDED, "Deadline Exceeded", FailureKind.LOST),
+        (Code.INTERNAL, "Received RST_STREAM with error code 2", FailureKind.LOST),
+        (Code.UNKNOWN, "anything", FailureKind.LOST),
+        (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded", FailureKind.REFUSED),
+        (Code.NOT_FOUND, "etcdserver: requested lease not found", FailureKind.REFUSED),
     ],
 )
-def test_what_a_failure_proves(code: grpc.StatusCode, details: str, expected: Verdict) -> None:
+def test_what_a_failure_proves(code: grpc.StatusCode, details: str, expected: FailureKind) -> None:
     """Only what was turned away before it was proposed counts as not done."""
-    assert verdict(code, details) is expected
+    assert classify_failure(code, details) is expected
 
 
 @pytest.mark.parametrize(
@@ -165,14 +169,14 @@ def test_refusals_are_errors_of_ours(
     code: grpc.StatusCode, details: str, kind: type[DrayError]
 ) -> None:
     """Each keeps the server's words."""
-    error = refusal(code, details)
+    error = refusal_error(code, details)
     assert type(error) is kind
     assert details in error.message
 
 
 def test_full_store_names_the_way_out() -> None:
     """The hint says the three steps."""
-    hint = refusal(Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded").hint
+    hint = refusal_error(Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded").hint
     assert "compact" in hint
     assert "defrag" in hint
     assert "disarm" in hint

@@ -16,9 +16,9 @@ from dray.errors import (
 from dray.model import StoreRevision
 from dray.names import NodeId
 from dray.node_messages import Refused
-from dray.scheduler.access.core.permissions import ROLES, Right
-from dray.scheduler.api.writes.core.draft import Call, Draft, check_revision
-from dray.scheduler.nodes.core.admission import new_entry
+from dray.scheduler.access.core.permissions import RIGHTS_BY_ROLE, Right
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.nodes.core.admission import register_new_node
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import token_key, user_key
 from dray.scheduler.store.core.records import TokenRecord
@@ -36,10 +36,10 @@ from dray.views import (
 )
 
 __all__ = [
-    "TOKEN_S",
+    "TOKEN_TTL_DEFAULT_S",
     "add_token",
-    "certified",
-    "check_node",
+    "certificate_issued_txn",
+    "check_node_name",
     "register_node",
     "remove_token",
     "remove_user",
@@ -47,7 +47,7 @@ __all__ = [
     "use_token",
 ]
 
-TOKEN_S: Final = 86_400.0
+TOKEN_TTL_DEFAULT_S: Final = 86_400.0
 _TOKEN_TTL_MIN_S: Final = 60.0
 _TOKEN_TTL_MAX_S: Final = 30 * 86_400.0
 _TOKENS_MAX: Final = 100  # each is a certificate that every scheduler trusts
@@ -62,7 +62,7 @@ def add_token(
     snapshot: Snapshot,
     record: TokenRecord,
     authority: bytes,
-    call: Call,
+    call: WriteContext,
     *,
     ttl_s: float | None,
     uses_max: int | None,
@@ -83,7 +83,7 @@ def add_token(
         FailedPrecondition: There are too many tokens.
     """
     token, now = record.token, call.now_unix_s
-    ttl_s = TOKEN_S if ttl_s is None else ttl_s
+    ttl_s = TOKEN_TTL_DEFAULT_S if ttl_s is None else ttl_s
     if not _TOKEN_TTL_MIN_S <= ttl_s <= _TOKEN_TTL_MAX_S:
         raise InvalidRequest("a token lasts between a minute and 30 days")
     if uses_max is not None and not 1 <= uses_max <= _USES_MAX:
@@ -116,7 +116,7 @@ def add_token(
     )
 
 
-def use_token(snapshot: Snapshot, token_id: str, reply: Any, call: Call) -> Draft:
+def use_token(snapshot: Snapshot, token_id: str, reply: Any, call: WriteContext) -> Draft:
     """Redeem a token, and count the use.
 
     Raises:
@@ -132,7 +132,7 @@ def use_token(snapshot: Snapshot, token_id: str, reply: Any, call: Call) -> Draf
     left = dataclasses.replace(record.token, uses_left=record.token.uses_left - 1)
     used = dataclasses.replace(record, token=left)
     key = token_key(token_id)
-    noted = certified(snapshot, record.token.user, call.now_unix_s)
+    noted = certificate_issued_txn(snapshot, record.token.user, call.now_unix_s)
     return Draft(
         (Compare(key, CompareField.MOD_REVISION, snapshot.mod_revisions[key]), *noted.compares),
         (Put(key, encode(used)), *noted.operations),
@@ -141,7 +141,7 @@ def use_token(snapshot: Snapshot, token_id: str, reply: Any, call: Call) -> Draf
     )
 
 
-def certified(snapshot: Snapshot, name: str, now_unix_s: float) -> Txn:
+def certificate_issued_txn(snapshot: Snapshot, name: str, now_unix_s: float) -> Txn:
     """Return the write that records when a user got a certificate; empty for a node."""
     user = snapshot.users.get(name)
     if user is None:
@@ -158,7 +158,7 @@ def certified(snapshot: Snapshot, name: str, now_unix_s: float) -> Txn:
     )
 
 
-def check_node(snapshot: Snapshot, node_id: str, name: str) -> None:
+def check_node_name(snapshot: Snapshot, node_id: str, name: str) -> None:
     """Refuse a node whose name is taken.
 
     Raises:
@@ -178,7 +178,7 @@ def check_node(snapshot: Snapshot, node_id: str, name: str) -> None:
         )
 
 
-def register_node(draft: Draft, node_id: str, name: str, call: Call) -> Draft:
+def register_node(draft: Draft, node_id: str, name: str, call: WriteContext) -> Draft:
     """Add a node's registration to the write that admits it, unless it is registered.
 
     Raises:
@@ -186,7 +186,7 @@ def register_node(draft: Draft, node_id: str, name: str, call: Call) -> Draft:
     """
     if node_id in draft.after.nodes:
         return draft
-    entry = new_entry(draft.after, NodeId(node_id), name, call.now_unix_s)
+    entry = register_new_node(draft.after, NodeId(node_id), name, call.now_unix_s)
     if isinstance(entry, Refused):
         raise FailedPrecondition(entry.message)
     assert entry.txn is not None
@@ -213,7 +213,7 @@ def remove_token(snapshot: Snapshot, token_id: str) -> Draft:
     return Draft((), (Delete(token_key(token_id)),), after, RemoveTokenResponse())
 
 
-def set_user(snapshot: Snapshot, wanted: User, call: Call) -> Draft:
+def set_user(snapshot: Snapshot, wanted: User, call: WriteContext) -> Draft:
     """Add a user, or change a user's role, projects or quota.
 
     Raises:
@@ -299,7 +299,7 @@ def _check_quota(user: User) -> None:
     bounds = dataclasses.astuple(user.quota or Quota())
     if any(bound is not None and bound < 0 for bound in bounds):
         raise InvalidRequest("a quota is 0 or more", context={"field": "user.quota"})
-    if any(bound is not None for bound in bounds) and Right.DEPLOY not in ROLES[user.role]:
+    if any(bound is not None for bound in bounds) and Right.DEPLOY not in RIGHTS_BY_ROLE[user.role]:
         raise InvalidRequest(
             f"{user.name} may not change any project, so a quota has no effect",
             hint="only deployers and admins have one",

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from dray.errors import InvalidRequest
 from dray.model.extensions import FAILOVER_DELAY_MAX_S
-from dray.scheduler.api.writes.core.draft import Call, Draft, check_revision
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import CLUSTER
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -16,7 +16,9 @@ from dray.views import UpdateClusterResponse
 __all__ = ["update_cluster"]
 
 
-def update_cluster(snapshot: Snapshot, call: Call, *, failover_delay_s: float | None) -> Draft:
+def update_cluster(
+    snapshot: Snapshot, call: WriteContext, *, failover_delay_s: float | None
+) -> Draft:
     """Change the cluster's settings; None leaves one unchanged.
 
     Raises:

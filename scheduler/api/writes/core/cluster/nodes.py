@@ -20,7 +20,7 @@ from dray.model import (
     string_map,
 )
 from dray.scheduler.api.core.lookup import find_node, refuse_damaged
-from dray.scheduler.api.writes.core.draft import Call, Draft, check_revision
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
     KEYRING,
@@ -39,7 +39,7 @@ __all__ = ["NodeChange", "remove_node", "rotate_gossip_key", "update_node"]
 
 LABELS_MAX: Final = 256  # labels, and taints, of a node
 LABEL_LENGTH_MAX: Final = 256  # characters of a label's key or value
-KEYS_MAX: Final = 8  # keys of gossip that nodes accept
+GOSSIP_KEYS_MAX: Final = 8  # keys of gossip that nodes accept
 _KEY_BYTES: Final = 32
 _LABEL_KEY: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._/-]*[A-Za-z0-9])?")
 
@@ -55,7 +55,7 @@ class NodeChange:
     availability: Availability | None = None
 
 
-def update_node(snapshot: Snapshot, name: str, change: NodeChange, call: Call) -> Draft:
+def update_node(snapshot: Snapshot, name: str, change: NodeChange, call: WriteContext) -> Draft:
     """Change a node's registry entry.
 
     Raises:
@@ -96,7 +96,7 @@ def remove_node(
     snapshot: Snapshot,
     name: str,
     condition: NodeCondition,
-    call: Call,
+    call: WriteContext,
     *,
     force: bool,
     random_bytes: Callable[[int], bytes] | None = None,
@@ -176,7 +176,7 @@ def rotate_gossip_key(snapshot: Snapshot, random_bytes: Callable[[int], bytes]) 
         raise FailedPrecondition("the cluster has no gossip key", hint="run `dray init`")
     key = GossipKey(_next_key_id(snapshot.keyring), random_bytes(_KEY_BYTES), primary=True)
     older = [dataclasses.replace(old_key, primary=False) for old_key in snapshot.keyring]
-    if len(older) == KEYS_MAX:
+    if len(older) == GOSSIP_KEYS_MAX:
         del older[-2]
     keyring = (key, *older)
     revision = snapshot.mod_revisions.get(KEYRING, StoreRevision(0))
@@ -198,7 +198,7 @@ def _next_key_id(keyring: Sequence[GossipKey]) -> int:
     return number
 
 
-def _compare_unchanged(snapshot: Snapshot, record: NodeRecord, call: Call) -> Compare:
+def _compare_unchanged(snapshot: Snapshot, record: NodeRecord, call: WriteContext) -> Compare:
     """Return the comparison that holds while nobody else writes a node.
 
     Raises:

@@ -9,7 +9,7 @@ from typing import Final
 from dray.errors import InvalidRequest
 from dray.model import StoreRevision
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.draft import Call, Draft, check_revision
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import REBALANCING
 from dray.scheduler.store.core.records import (
@@ -29,13 +29,13 @@ from dray.views import (
     UpdateRebalancingResponse,
 )
 
-__all__ = ["Change", "shown", "update"]
+__all__ = ["RebalancingChange", "describe_rebalance_run", "update"]
 
 _MINUTES_PER_DAY: Final = 1_440  # of a day
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class RebalancingChange:
     """A requested change to rebalancing; None fields stay as they are.
 
     Attributes:
@@ -51,7 +51,7 @@ class Change:
     stop: bool = False
 
 
-def update(snapshot: Snapshot, change: Change, call: Call) -> Draft:
+def update(snapshot: Snapshot, change: RebalancingChange, call: WriteContext) -> Draft:
     """Start or stop a rebalancing run, or change the automatic rebalancing settings.
 
     Raises:
@@ -96,7 +96,7 @@ def _current_run(snapshot: Snapshot, record: RebalancingRecord) -> RequestId | N
     return moves.run.run_id if moves.run is not None else None
 
 
-def shown(snapshot: Snapshot, run: MovesRun) -> RebalanceRun:
+def describe_rebalance_run(snapshot: Snapshot, run: MovesRun) -> RebalanceRun:
     """Return a run as users see it."""
     names = {node_id: record.name for node_id, record in snapshot.nodes.items()}
     moves = tuple(

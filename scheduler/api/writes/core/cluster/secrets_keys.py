@@ -9,14 +9,14 @@ from dray.addresses import parse_host_port
 from dray.errors import FailedPrecondition
 from dray.model import StoreRevision
 from dray.scheduler.access.core.secrets_keys import (
+    describe_secrets_keys,
     first_record,
-    lacking,
-    left,
     next_record,
-    shown,
+    schedulers_missing_key,
+    values_with_old_key,
 )
 from dray.scheduler.api.core.sealing import KEYS_MAX, Sealer
-from dray.scheduler.api.writes.core.draft import Call, Draft
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import SEALING
 from dray.scheduler.store.core.records import SealingRecord
@@ -27,7 +27,7 @@ from dray.views import RetireSecretsKeysResponse, RotateSecretsKeyResponse
 __all__ = ["retire", "rotate"]
 
 
-def rotate(snapshot: Snapshot, sealer: Sealer, key: bytes, call: Call) -> Draft:
+def rotate(snapshot: Snapshot, sealer: Sealer, key: bytes, call: WriteContext) -> Draft:
     """Store a new key, encrypted with the active one; it activates once all schedulers have it.
 
     Raises:
@@ -47,7 +47,7 @@ def rotate(snapshot: Snapshot, sealer: Sealer, key: bytes, call: Call) -> Draft:
             hint="remove the older ones: `dray secrets rotate --finish`",
         )
     changed = next_record(record, sealer, key, call.now_unix_s)
-    return _draft(snapshot, changed, RotateSecretsKeyResponse(keys=shown(changed)))
+    return _draft(snapshot, changed, RotateSecretsKeyResponse(keys=describe_secrets_keys(changed)))
 
 
 def retire(snapshot: Snapshot, sealer: Sealer, managers: Iterable[str] = ()) -> Draft:
@@ -73,7 +73,7 @@ def retire(snapshot: Snapshot, sealer: Sealer, managers: Iterable[str] = ()) -> 
             f"no scheduler is running on {', '.join(stopped)}, and it may only have the old key",
             hint="start that manager, or remove it permanently: `dray node rm NAME`",
         )
-    if names := left(snapshot, record):
+    if names := values_with_old_key(snapshot, record):
         raise FailedPrecondition(
             f"{len(names)} values are still encrypted with an older key, such as {names[0]}",
             retryable=True,
@@ -82,7 +82,7 @@ def retire(snapshot: Snapshot, sealer: Sealer, managers: Iterable[str] = ()) -> 
     kept = next(key for key in record.keys if key.number == record.sealing)
     bare = dataclasses.replace(kept, content=b"", sealed_by=0)
     changed = dataclasses.replace(record, keys=(bare,))
-    return _draft(snapshot, changed, RetireSecretsKeysResponse(keys=shown(changed)))
+    return _draft(snapshot, changed, RetireSecretsKeysResponse(keys=describe_secrets_keys(changed)))
 
 
 def _check_newest_key_is_active(snapshot: Snapshot) -> None:
@@ -90,7 +90,7 @@ def _check_newest_key_is_active(snapshot: Snapshot) -> None:
     record = snapshot.sealing
     if record is None:
         return
-    if addresses := lacking(snapshot):
+    if addresses := schedulers_missing_key(snapshot):
         raise FailedPrecondition(
             f"these schedulers have not stored the new key yet: {', '.join(addresses)}",
             retryable=True,

@@ -25,7 +25,7 @@ from dray.model import (
 from dray.scheduler.planning.reconcile.limits.addresses import needed_addresses, static_addresses
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["check_static", "claims", "free_vip", "has_vip"]
+__all__ = ["allocate_vip", "check_static_addresses", "has_vip", "static_address_claims"]
 
 _VIP_KINDS: Final = frozenset({ServiceModeKind.REPLICATED, ServiceModeKind.GLOBAL})
 
@@ -36,7 +36,7 @@ def has_vip(spec: ServiceSpec) -> bool:
     return is_balanced and spec.task.network_mode is NetworkMode.CLUSTER
 
 
-def free_vip(range_cidr: str, taken: Mapping[str, object], key: ServiceKey) -> str:
+def allocate_vip(range_cidr: str, taken: Mapping[str, object], key: ServiceKey) -> str:
     """Return an address of the range that is not taken.
 
     The search begins at a hash of the service's name: a service that is removed and comes back gets
@@ -51,7 +51,9 @@ def free_vip(range_cidr: str, taken: Mapping[str, object], key: ServiceKey) -> s
     start = int.from_bytes(digest[:8], "big")
     for step in range(min(count, len(taken) + 1)):
         address = str(network[1 + (start + step) % count])
-        if taken.get(address, key) == key:  # perhaps taken for it before: `Draft.claims`
+        if (
+            taken.get(address, key) == key
+        ):  # perhaps taken for it before: `Draft.static_address_claims`
             return address
     raise ResourceExhausted(
         f"all {count} addresses of the services' range {range_cidr} are taken",
@@ -59,7 +61,7 @@ def free_vip(range_cidr: str, taken: Mapping[str, object], key: ServiceKey) -> s
     )
 
 
-def check_static(snapshot: Snapshot, spec: ServiceSpec) -> None:
+def check_static_addresses(snapshot: Snapshot, spec: ServiceSpec) -> None:
     """Refuse static addresses that could never work for this service.
 
     Raises:
@@ -95,7 +97,7 @@ def _static_owners(snapshot: Snapshot, project: str) -> dict[str, ServiceKey]:
     }
 
 
-def claims(
+def static_address_claims(
     snapshot: Snapshot,
     project: str,
     changed: Mapping[ServiceKey, ServiceRecord | None],

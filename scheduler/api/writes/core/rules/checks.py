@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable
 from itertools import chain
 from typing import Final
 
-from dray.compose.checks.acceptance import contradictions, not_carried_out
+from dray.compose.checks.acceptance import contradictions, find_unsupported
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.errors import InvalidRequest
 from dray.model import JOB_KINDS, ONLY_BY_HAND, MountKind, ProjectSpec, ServiceSpec
@@ -19,7 +19,7 @@ from dray.names import check_project_name, check_service_name
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["REPLICAS_MAX", "check_project", "check_room"]
+__all__ = ["REPLICAS_MAX", "check_project", "check_replica_capacity"]
 
 REPLICAS_MAX: Final = 100_000  # of one service: above any cluster that the tests have seen
 
@@ -49,7 +49,7 @@ def check_project(spec: ProjectSpec, beside: Collection[str] | None = None) -> N
                     f"has {len(entry.content)} bytes; the limit is {CONTENT_BYTES_MAX}",
                 )
     names = None if beside is None else {*beside, *(service.name for service in spec.services)}
-    for refused in chain(not_carried_out(spec), contradictions(spec, names)):
+    for refused in chain(find_unsupported(spec), contradictions(spec, names)):
         field = ".".join(map(str, refused.path))
         raise InvalidRequest(
             f"{field} {refused.message}", hint=refused.hint, context={"field": field}
@@ -110,7 +110,9 @@ def _invalid_field(field: str, text: str) -> InvalidRequest:
     return InvalidRequest(f"{field} {text}", context={"field": field})
 
 
-def check_room(snapshot: Snapshot, project: str, services: Iterable[ServiceSpec]) -> None:
+def check_replica_capacity(
+    snapshot: Snapshot, project: str, services: Iterable[ServiceSpec]
+) -> None:
     """Refuse more replicas than all nodes together have IP addresses for.
 
     CPU and other resources are not checked, because a larger node may join later. A cluster without

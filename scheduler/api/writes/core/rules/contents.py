@@ -25,9 +25,9 @@ __all__ = [
     "AUTH_BYTES_MAX",
     "CONTENTS_MAX",
     "ContentsChange",
-    "Known",
-    "contents_of",
-    "without_bytes",
+    "StoredContents",
+    "plan_contents",
+    "without_services_and_contents",
 ]
 
 AUTH_BYTES_MAX: Final = 65_536
@@ -35,7 +35,7 @@ CONTENTS_MAX: Final = 1_000  # configs, secrets and credentials of one project
 _SALT_BYTES: Final = 16
 _REGISTRY: Final = re.compile(r"[A-Za-z0-9.-]{1,253}(:[0-9]{1,5})?|\[[0-9a-fA-F:]+\](:[0-9]{1,5})?")
 
-Known: TypeAlias = Mapping[tuple[ContentKind, str], ContentRecord]
+StoredContents: TypeAlias = Mapping[tuple[ContentKind, str], ContentRecord]
 """The stored contents: the project's by kind and key, other projects' by kind and "name:…"."""
 
 
@@ -47,7 +47,7 @@ class ContentsChange:
     puts: tuple[Put, ...]
 
 
-def without_bytes(spec: ProjectSpec) -> ProjectSpec:
+def without_services_and_contents(spec: ProjectSpec) -> ProjectSpec:
     """Return a project as its record keeps it: no services, no bytes of configs and secrets."""
     return dataclasses.replace(
         spec,
@@ -57,10 +57,10 @@ def without_bytes(spec: ProjectSpec) -> ProjectSpec:
     )
 
 
-def contents_of(
+def plan_contents(
     spec: ProjectSpec,
     credentials: Mapping[str, bytes],
-    known: Known,
+    known: StoredContents,
     *,
     now_unix_s: float,
     random_bytes: Callable[[int], bytes],
@@ -110,7 +110,7 @@ def contents_of(
 
 
 def _find_external(
-    entry: ConfigSpec | SecretSpec, kind: ContentKind, known: Known
+    entry: ConfigSpec | SecretSpec, kind: ContentKind, known: StoredContents
 ) -> ContentRecord:
     """Return what another project made, found by its full name."""
     record = known.get((kind, f"name:{entry.name}")) or known.get((kind, entry.key))
@@ -125,7 +125,7 @@ def _find_external(
     return record
 
 
-def _merge_credentials(given: Mapping[str, bytes], known: Known) -> dict[str, bytes]:
+def _merge_credentials(given: Mapping[str, bytes], known: StoredContents) -> dict[str, bytes]:
     credentials = {
         key: record.content
         for (kind, key), record in known.items()
@@ -148,7 +148,7 @@ def _merge_credentials(given: Mapping[str, bytes], known: Known) -> dict[str, by
 def _content_record(
     wanted: ContentRef,
     content: bytes,
-    known: Known,
+    known: StoredContents,
     now_unix_s: float,
     random_bytes: Callable[[int], bytes],
 ) -> ContentRecord:

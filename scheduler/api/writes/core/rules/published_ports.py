@@ -17,14 +17,16 @@ from dray.model import PortProtocol, PublishedPort, PublishMode, ServiceKey, Ser
 from dray.scheduler.api.writes.core.rules.route_limits import check_route_limits
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["with_ports"]
+__all__ = ["assign_published_ports"]
 
-CHOSEN_PORTS: Final = range(30_000, 32_768)  # below Linux's ephemeral ports, as in Docker Swarm
+DYNAMIC_PORT_RANGE: Final = range(
+    30_000, 32_768
+)  # below Linux's ephemeral ports, as in Docker Swarm
 _Port = tuple[int, PortProtocol]
 _PortOwners = dict[_Port, Listeners[str]]  # services that have a port, "shop/web"
 
 
-def with_ports(
+def assign_published_ports(
     snapshot: Snapshot, project: str, services: Iterable[ServiceSpec]
 ) -> list[ServiceSpec]:
     """Return the services with a port assigned wherever the file leaves the published port open.
@@ -181,7 +183,9 @@ def _candidates(
     port: PublishedPort, kept: list[PublishedPort], taken: Collection[_Port]
 ) -> Iterator[int]:
     """Yield free ports for one that was left open: first the one that it had."""
-    numbers = range(port.published, port.published_end + 1) if port.published_end else CHOSEN_PORTS
+    numbers = (
+        range(port.published, port.published_end + 1) if port.published_end else DYNAMIC_PORT_RANGE
+    )
     for old in kept:
         is_same = (old.target, old.protocol, old.mode) == (port.target, port.protocol, port.mode)
         if is_same and old.published in numbers and (old.published, old.protocol) not in taken:

@@ -16,12 +16,12 @@ from dray.errors import ResourceExhausted
 from dray.model import GLOBAL_KINDS, NodeRecord, ServiceSpec
 from dray.scheduler.access.core.permissions import matches
 from dray.scheduler.api.core.lookup import services_of
-from dray.scheduler.planning.placement.constraints.eligibility import may_suit
+from dray.scheduler.planning.placement.constraints.eligibility import may_be_eligible
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.units import format_bytes, format_cpus
 from dray.views import Role, User
 
-__all__ = ["takes_quota"]
+__all__ = ["check_quota"]
 
 _Amounts: TypeAlias = tuple[int, int, int]
 """Reserved thousandths of a CPU, reserved bytes of memory, replicas."""
@@ -51,7 +51,7 @@ _RESOURCES: Final = (
 )
 
 
-def takes_quota(before: Snapshot, after: Snapshot, project: str, user: User | None) -> bool:
+def check_quota(before: Snapshot, after: Snapshot, project: str, user: User | None) -> bool:
     """Check a change against its user's quota; return whether it increases their usage.
 
     If it does, the caller must exclude concurrent changes by that user. A change that uses no more
@@ -144,5 +144,5 @@ class _UsageCalculator:
             return min(spec.replicas_most, mode.parallel_max or spec.replicas_most)
         asks = (spec.placement.constraints, spec.dray.tolerations)
         if asks not in self._suitable:
-            self._suitable[asks] = sum(may_suit(spec, node) for node in self._nodes)
+            self._suitable[asks] = sum(may_be_eligible(spec, node) for node in self._nodes)
         return self._suitable[asks]

@@ -9,7 +9,7 @@ from dray.errors import ResourceExhausted
 from dray.ingress import is_public
 from dray.model import IngressRoute, IngressScheme, ServiceKey, ServiceSpec
 from dray.node_messages import IngressTarget
-from dray.scheduler.ingress.core.wanted import (
+from dray.scheduler.ingress.core.routes import (
     CERTIFICATES_BYTES_MAX,
     TARGETS_BYTES_MAX,
     TARGETS_MAX,

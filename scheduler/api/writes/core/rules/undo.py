@@ -17,7 +17,7 @@ from dray.model import (
 )
 from dray.scheduler.api.core.lookup import services_of
 from dray.scheduler.api.core.outcomes import Outcomes
-from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.api.writes.core.transaction import ServiceEdit
 from dray.scheduler.store.core.records import ApplyUndo, ProjectRecord, ServiceUndo
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -33,7 +33,7 @@ def undo_of(
     before: ProjectRecord,
     after: ProjectRecord,
     edits: Mapping[str, ServiceEdit],
-    call: Call,
+    call: WriteContext,
 ) -> ApplyUndo | None:
     """Return what undoes an apply.
 

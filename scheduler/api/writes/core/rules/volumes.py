@@ -27,15 +27,15 @@ from dray.model import (
 )
 from dray.scheduler.api.core.lookup import revisions_of, services_of
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.templates.swarm import OF_OTHER_SLOTS, has_placeholders
+from dray.templates.swarm import REPLICA_VOLUME_SUFFIX, has_placeholders
 
-__all__ = ["with_volumes"]
+__all__ = ["resolve_volume_names"]
 
 _RECREATED_NAME: Final = re.compile(r"(.+)\.anew(\d+)")
 _CREATION_FIELDS: Final = ("driver", "driver_opts", "labels")
 
 
-def with_volumes(snapshot: Snapshot, spec: ProjectSpec) -> ProjectSpec:
+def resolve_volume_names(snapshot: Snapshot, spec: ProjectSpec) -> ProjectSpec:
     """Return a project whose volumes have the names that they go by in Docker.
 
     Args:
@@ -66,9 +66,9 @@ def _refuse_regrouping(
     snapshot: Snapshot, spec: ProjectSpec, old_name: str, volume: VolumeSpec
 ) -> None:
     """Refuse that replicas which share a volume get one each, or the other way round."""
-    if volume.name == f"{old_name}{OF_OTHER_SLOTS}":
+    if volume.name == f"{old_name}{REPLICA_VOLUME_SUFFIX}":
         change = "share it, and all but the first would start with an empty volume of their own"
-    elif old_name == f"{volume.name}{OF_OTHER_SLOTS}":
+    elif old_name == f"{volume.name}{REPLICA_VOLUME_SUFFIX}":
         change = "have one each, and all would use that of the first"
     else:
         return

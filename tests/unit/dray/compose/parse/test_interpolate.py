@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.compose.parse.interpolate import BadTemplate, boolean_of, substitute
+from dray.compose.parse.interpolate import InterpolationError, boolean_of, substitute
 from tests.compose_cases.files import canonical_of, config_of, places_of, problems_of, service_of
 
 _VARIABLES = {"SET": "value", "EMPTY": "", "OTHER": "o", "NAME_1": "n"}
@@ -85,14 +85,14 @@ def test_substitute(template: str, expected: str) -> None:
 )
 def test_bad_templates(template: str, check_text) -> None:
     """What cannot be replaced says why."""
-    with pytest.raises(BadTemplate) as caught:
+    with pytest.raises(InterpolationError) as caught:
         substitute(template, _VARIABLES.get)
     check_text(caught.value.message)
 
 
 def test_growth_is_bounded() -> None:
     """Values that repeat one another do not grow without end."""
-    with pytest.raises(BadTemplate, match="becomes longer"):
+    with pytest.raises(InterpolationError, match="becomes longer"):
         substitute("$A" * 100, {"A": "x" * 100_000}.get)
 
 

@@ -17,7 +17,7 @@ from dray.model import (
     ServiceKey,
     ServiceSpec,
 )
-from dray.scheduler.planning.reconcile.data.volumes import name_in
+from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
 from tests.compose_cases.files import FOLDER, MemoryFiles, service_of
 
 VPN: Final = """\
@@ -305,7 +305,7 @@ def test_replicas_on_nodes_of_their_own_have_volumes_of_their_own() -> None:
     found = service(result, "etcd")
     assert found.task.container.placeholders
     key = ServiceKey("my_shop", "etcd")
-    names = [name_in(volume.name, key, found, slot) for slot in (1, 2, 3)]
+    names = [volume_name_for_slot(volume.name, key, found, slot) for slot in (1, 2, 3)]
     assert names == [alone.name, f"{alone.name}-2", f"{alone.name}-3"]
 
 

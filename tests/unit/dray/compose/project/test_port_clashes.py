@@ -18,7 +18,7 @@ from dray.model import (
     ServiceExtensions,
     ServiceKey,
 )
-from dray.scheduler.api.writes.core.rules.published_ports import with_ports
+from dray.scheduler.api.writes.core.rules.published_ports import assign_published_ports
 from tests.builders import a_key, a_record, a_service, a_snapshot
 
 HOST = PublishMode.HOST
@@ -49,7 +49,7 @@ def test_clashes(ports: dict[str, list[tuple[str, PublishMode]]], clashing: list
     assert [each.path[1] for each in contradictions(project, None)] == clashing
     taken = bool({name for name in clashing if len(ports[name]) == 1})
     with pytest.raises(AlreadyExists) if taken else contextlib.nullcontext():
-        with_ports(a_snapshot(), "shop", project.services)  # also between projects
+        assign_published_ports(a_snapshot(), "shop", project.services)  # also between projects
 
 
 def test_the_proxies_have_their_ports_alone() -> None:
@@ -58,11 +58,11 @@ def test_the_proxies_have_their_ports_alone() -> None:
     proxy = proxy_project(IMAGE, Acme(), is_everywhere=True).services[0]
     with_proxy = replace(a_snapshot(), services={PROXY: a_record(proxy)})
     with pytest.raises(AlreadyExists, match="port 80/tcp"):
-        with_ports(with_proxy, "shop", [web])
+        assign_published_ports(with_proxy, "shop", [web])
     with_web = replace(a_snapshot(), services={a_key("web"): a_record(web)})
     with pytest.raises(AlreadyExists, match="port 80/tcp"):
-        with_ports(with_web, PROXY.project, [proxy])
-    assert with_ports(a_snapshot(), PROXY.project, [proxy]) == [proxy]
+        assign_published_ports(with_web, PROXY.project, [proxy])
+    assert assign_published_ports(a_snapshot(), PROXY.project, [proxy]) == [proxy]
 
 
 def test_no_two_projects_have_one_host_name_and_path() -> None:
@@ -71,6 +71,6 @@ def test_no_two_projects_have_one_host_name_and_path() -> None:
     web = replace(a_service("web"), dray=routes)
     taken = replace(a_snapshot(), services={ServiceKey("other", "web"): a_record(web)})
     with pytest.raises(AlreadyExists, match="is already used by other/web") as refused:
-        with_ports(taken, "shop", [web])
+        assign_published_ports(taken, "shop", [web])
     assert refused.value.context["field"] == "services.web.x-dray.ingress"
-    assert with_ports(a_snapshot(), "shop", [web]) == [web]
+    assert assign_published_ports(a_snapshot(), "shop", [web]) == [web]

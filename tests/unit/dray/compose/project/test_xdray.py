@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.compose.project.extensions.schedule import schedule_problem
-from dray.compose.schema.xdray_keys import PROJECT_WORDS, SERVICE_WORDS
+from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS
 from dray.compose.treatment.lookup import ROWS
 from dray.model import (
     Affinity,
@@ -179,8 +179,8 @@ def test_bad_cron_fields(text: str) -> None:
 def test_every_word_has_a_treatment() -> None:
     """The table of treatments holds every word, at the top and in services."""
     rows = {row.path for row in ROWS}
-    assert {f"x-dray.{word.name}" for word in PROJECT_WORDS} <= rows
-    assert {f"services.*.x-dray.{word.name}" for word in SERVICE_WORDS} <= rows
+    assert {f"x-dray.{word.name}" for word in PROJECT_KEYS} <= rows
+    assert {f"services.*.x-dray.{word.name}" for word in SERVICE_KEYS} <= rows
 
 
 def test_what_a_schedule_may_say() -> None:

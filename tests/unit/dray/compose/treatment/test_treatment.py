@@ -15,7 +15,7 @@ from dray.compose.treatment.lookup import (
     VALUE_ROWS,
     Executor,
     Treatment,
-    findings,
+    find_unapplied_keys,
     row_of,
 )
 from dray.model import ServiceModeKind
@@ -115,11 +115,11 @@ def test_a_key_without_its_executor_is_refused(
     """It is refused by the name of the executor, and honoured once that is there."""
     config = a_config(service)
     without = AVAILABLE - {Executor[name] for name in missing}
-    [found] = findings(config, without)
+    [found] = find_unapplied_keys(config, without)
     assert found.path == ("services", "web", *path)
     assert found.is_refused
     assert [each.name for each in found.missing] == missing
-    assert findings(config, without | set(found.missing)) == []
+    assert find_unapplied_keys(config, without | set(found.missing)) == []
 
 
 @pytest.mark.parametrize(

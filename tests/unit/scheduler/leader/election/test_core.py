@@ -5,10 +5,11 @@ from __future__ import annotations
 from dray.model import NO_EPOCH, Epoch, StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.leader.election.core import (
-    MARGIN_S,
-    RETRY_S,
+    RETRY_INTERVAL_S,
+    STEP_DOWN_MARGIN_S,
     Campaign,
-    Complain,
+    CampaignFailed,
+    CampaignWon,
     DeathProved,
     Effect,
     ElectionMachine,
@@ -21,19 +22,18 @@ from dray.scheduler.leader.election.core import (
     LeaseRenewed,
     NotGranted,
     NotRenewed,
-    NotWon,
     Parameters,
-    Remember,
+    PersistEpoch,
     Renew,
+    ReportIneligible,
     Revoke,
     Revoked,
     Role,
     StartTerm,
     Stopping,
-    StoreSeen,
+    StoreObserved,
     TermEnded,
     Tick,
-    Won,
 )
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.core.snapshot import Leader
@@ -58,9 +58,9 @@ def leader(
     return Leader(record, StoreRevision(created))
 
 
-def seen(leads: Leader | None = None, *, revision: int = 60, generation: int = 1) -> StoreSeen:
+def seen(leads: Leader | None = None, *, revision: int = 60, generation: int = 1) -> StoreObserved:
     """Return what the mirror shows."""
-    return StoreSeen(leads, generation, StoreRevision(revision))
+    return StoreObserved(leads, generation, StoreRevision(revision))
 
 
 class Rig:
@@ -83,8 +83,8 @@ class Rig:
         """Bring the machine to lead, in term (1, created)."""
         assert self.tell(Tick()) == [Grant(TTL_S)]
         assert self.tell(LeaseGranted(LEASE, TTL_S, self.now_s), seen()) == [Campaign(LEASE, 1)]
-        effects = self.tell(Won(LEASE, 1, StoreRevision(created)))
-        assert effects == [Remember(Epoch(1, created)), StartTerm(Epoch(1, created))]
+        effects = self.tell(CampaignWon(LEASE, 1, StoreRevision(created)))
+        assert effects == [PersistEpoch(Epoch(1, created)), StartTerm(Epoch(1, created))]
 
 
 def test_it_asks_for_a_lease_and_campaigns_for_a_free_key() -> None:
@@ -99,7 +99,7 @@ def test_it_follows_while_somebody_leads() -> None:
     """A leader key that is there is left alone."""
     rig = Rig()
     effects = rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(leader()))
-    assert effects == [Grant(TTL_S), Remember(Epoch(1, 50))]
+    assert effects == [Grant(TTL_S), PersistEpoch(Epoch(1, 50))]
     assert rig.tell(seen(None)) == [Campaign(LEASE, 1)]
 
 
@@ -117,8 +117,8 @@ def test_a_failed_grant_is_tried_again() -> None:
     rig = Rig()
     rig.tell(Tick())
     assert rig.tell(NotGranted()) == []
-    assert rig.machine.wake_at_s == START_S + RETRY_S
-    assert rig.pass_time(RETRY_S) == [Grant(TTL_S)]
+    assert rig.machine.wake_at_s == START_S + RETRY_INTERVAL_S
+    assert rig.pass_time(RETRY_INTERVAL_S) == [Grant(TTL_S)]
 
 
 def test_a_leader_renews_every_third_of_the_lease() -> None:
@@ -128,7 +128,7 @@ def test_a_leader_renews_every_third_of_the_lease() -> None:
     assert rig.machine.wake_at_s == START_S + TTL_S / 3
     assert rig.pass_time(2.0) == [Renew(LEASE)]
     assert rig.tell(NotRenewed()) == []
-    assert rig.pass_time(RETRY_S) == [Renew(LEASE)]
+    assert rig.pass_time(RETRY_INTERVAL_S) == [Renew(LEASE)]
     sent_at_s = rig.now_s
     assert rig.tell(LeaseRenewed(LEASE, TTL_S, sent_at_s)) == []
     assert rig.machine.valid_until_s == sent_at_s + TTL_S
@@ -139,7 +139,7 @@ def test_a_leader_without_renewal_ends_its_term_before_its_lease_does() -> None:
     rig = Rig()
     rig.lead()
     rig.pass_time(2.0)
-    assert rig.pass_time(TTL_S - 2.0 - MARGIN_S - 0.01) == []
+    assert rig.pass_time(TTL_S - 2.0 - STEP_DOWN_MARGIN_S - 0.01) == []
     assert rig.pass_time(0.01) == [EndTerm("the lease could not be renewed")]
     assert rig.machine.role is Role.ENDING
 
@@ -181,7 +181,7 @@ def test_the_term_ends_when_a_higher_epoch_is_met() -> None:
     rig = Rig()
     rig.lead()
     effects = rig.tell(EpochSeen(Epoch(1, 90)))
-    assert effects == [Remember(Epoch(1, 90)), EndTerm("a higher epoch was seen")]
+    assert effects == [PersistEpoch(Epoch(1, 90)), EndTerm("a higher epoch was seen")]
 
 
 def test_a_raised_generation_makes_a_new_term() -> None:
@@ -213,11 +213,11 @@ def test_nobody_campaigns_while_the_old_term_is_ending() -> None:
 def test_an_unnoticed_victory_is_a_victory() -> None:
     """The answer to the campaign was lost, the store shows our key with our lease: we lead."""
     rig = Rig()
-    rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(), NotWon(StoreRevision(0)))
+    rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(), CampaignFailed(StoreRevision(0)))
     effects = rig.tell(seen(leader(ME, lease=LEASE, created=61), revision=61))
     assert StartTerm(Epoch(1, 61)) in effects
     assert rig.machine.role is Role.LEADING
-    assert rig.tell(Won(LEASE, 1, StoreRevision(61))) == []
+    assert rig.tell(CampaignWon(LEASE, 1, StoreRevision(61))) == []
 
 
 def test_an_unnoticed_victory_below_an_epoch_that_was_met_is_none() -> None:
@@ -235,8 +235,8 @@ def test_an_unnoticed_victory_below_an_epoch_that_was_met_is_none() -> None:
 def test_a_lost_campaign_waits_for_the_mirror() -> None:
     """Somebody else won at a revision that the mirror does not show yet: no second try."""
     rig = Rig()
-    rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(), NotWon(StoreRevision(65)))
-    assert rig.pass_time(RETRY_S) == []
+    rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(), CampaignFailed(StoreRevision(65)))
+    assert rig.pass_time(RETRY_INTERVAL_S) == []
     assert rig.tell(seen(None, revision=66)) == [Campaign(LEASE, 1)]
 
 
@@ -249,7 +249,7 @@ def test_proof_of_death_revokes_the_leaders_lease_once() -> None:
     revoke = Revoke(OTHER_LEASE, "its address refuses connections")
     assert rig.tell(proof, proof) == [revoke]
     assert rig.tell(Revoked(), seen(leader())) == []
-    assert rig.pass_time(RETRY_S) == [revoke]
+    assert rig.pass_time(RETRY_INTERVAL_S) == [revoke]
     assert rig.tell(Revoked(), seen(None, revision=62)) == [Campaign(LEASE, 1)]
 
 
@@ -259,7 +259,7 @@ def test_an_earlier_life_of_this_scheduler_is_dead() -> None:
     earlier = leader(ME, lease=OTHER_LEASE)
     effects = rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(earlier))
     revoke = Revoke(OTHER_LEASE, "it is an earlier term or life of this scheduler")
-    assert effects == [Grant(TTL_S), Remember(Epoch(1, 50)), revoke]
+    assert effects == [Grant(TTL_S), PersistEpoch(Epoch(1, 50)), revoke]
 
 
 def test_who_met_a_higher_epoch_does_not_lead() -> None:
@@ -267,12 +267,12 @@ def test_who_met_a_higher_epoch_does_not_lead() -> None:
     rig = Rig(highest=Epoch(1, 500))
     effects = rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(revision=60))
     assert not [effect for effect in effects if isinstance(effect, Campaign)]
-    (complaint,) = [effect for effect in effects if isinstance(effect, Complain)]
+    (complaint,) = [effect for effect in effects if isinstance(effect, ReportIneligible)]
     assert "generation 1, revision 500 was seen before" in complaint.message
     assert "this store of generation 1" in complaint.message
     assert rig.tell(seen(revision=61)) == [], "a busy store would fill the log"
     effects = rig.tell(seen(revision=62, generation=2))
-    assert effects == [Complain(""), Campaign(LEASE, 2)]
+    assert effects == [ReportIneligible(""), Campaign(LEASE, 2)]
 
 
 def test_a_scheduler_that_stops_gives_its_lease_back() -> None:
@@ -296,7 +296,7 @@ def test_a_victory_with_a_lease_that_is_gone_is_none() -> None:
     """The key went with the lease before the answer came."""
     rig = Rig()
     rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(), LeaseEnded(LEASE))
-    effects = rig.tell(Won(LEASE, 1, StoreRevision(61)))
+    effects = rig.tell(CampaignWon(LEASE, 1, StoreRevision(61)))
     assert not [effect for effect in effects if isinstance(effect, StartTerm)]
     assert rig.machine.role is Role.FOLLOWING
 
@@ -311,7 +311,7 @@ def test_a_leader_whose_store_went_back_leads_no_longer() -> None:
     mine = leader(ME, lease=LEASE, created=61)
     assert rig.tell(seen(mine, revision=90)) == []
     effects = rig.tell(seen(mine, revision=80))
-    assert effects == [Remember(Epoch(1, 61)), EndTerm("the store went back")]
+    assert effects == [PersistEpoch(Epoch(1, 61)), EndTerm("the store went back")]
     revoke, _ = rig.tell(TermEnded())
     assert isinstance(revoke, Revoke)
     effects = rig.tell(Revoked(), LeaseGranted(NEXT_LEASE, TTL_S, START_S), seen(revision=81))
@@ -325,13 +325,13 @@ def test_a_store_that_was_seen_further_before_the_start_is_not_led() -> None:
     machine = ElectionMachine(Parameters(ME, TTL_S), position=Epoch(1, 100))
     machine.handle(LeaseGranted(LEASE, TTL_S, START_S), START_S)
     remember, complaint = machine.handle(seen(revision=99), START_S)
-    assert isinstance(remember, Remember)
-    assert isinstance(complaint, Complain)
+    assert isinstance(remember, PersistEpoch)
+    assert isinstance(complaint, ReportIneligible)
     assert "generation 1 went back" in complaint.message
     assert machine.handle(seen(revision=101), START_S) == []
     next_life = ElectionMachine(Parameters(ME, TTL_S), position=machine.position)
     next_life.handle(LeaseGranted(LEASE, TTL_S, START_S), START_S)
     (complaint,) = next_life.handle(seen(revision=102), START_S)
-    assert isinstance(complaint, Complain)
+    assert isinstance(complaint, ReportIneligible)
     effects = next_life.handle(seen(revision=103, generation=2), START_S)
-    assert effects == [Complain(""), Campaign(LEASE, 2)]
+    assert effects == [ReportIneligible(""), Campaign(LEASE, 2)]

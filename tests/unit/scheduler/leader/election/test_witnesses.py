@@ -8,7 +8,7 @@ from typing import cast
 from dray.clock import ManualClock
 from dray.model import Epoch, ReachKind, StoreRevision, WitnessEvidence
 from dray.scheduler.leader.election.driver import Election
-from dray.scheduler.leader.election.witnesses import TOGETHER_S, LeaderWitnesses
+from dray.scheduler.leader.election.witnesses import REPORT_WINDOW_S, LeaderWitnesses
 from dray.scheduler.store.core.records import NodeVerdict
 from dray.scheduler.store.mirror import Mirror
 from tests.builders import node_id
@@ -48,10 +48,10 @@ async def test_three_nodes_at_about_the_same_time_are_a_proof() -> None:
         return election.proofs
 
     assert say(1) == say(1) == say(2) == []
-    await clock.advance(TOGETHER_S)
+    await clock.advance(REPORT_WINDOW_S)
     assert say(3) == []
     assert say(1, ReachKind.REFUSED) == []
-    await clock.advance(TOGETHER_S / 2)
+    await clock.advance(REPORT_WINDOW_S / 2)
     assert say(4) == []
     snapshot.node_verdicts = {node_id(2): NodeVerdict(node_id(2), 1.0)}
     assert say(4) == []

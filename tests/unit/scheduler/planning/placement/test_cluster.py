@@ -10,7 +10,7 @@ from dray.scheduler.planning.placement.columns.cluster import (
     UNLIMITED,
     cluster_view,
     reservation_row,
-    taken_from,
+    subtract_demand,
 )
 from dray.scheduler.planning.placement.node import RESOURCES
 from tests.builders import a_key, a_placement_node, a_share, node_id
@@ -58,7 +58,7 @@ def test_what_is_not_reported_is_unlimited_and_stays_so() -> None:
     asked = ResourceReservations(cpu_millis=1, disk_bytes=HUGE, pids=HUGE)
     view = cluster_view([a_placement_node(1, cpus=1, running=(a_share("web", 3, asked),))])
     assert view.free[0, 2:4].tolist() == [UNLIMITED, UNLIMITED]
-    left = taken_from(view.free[0], reservation_row(asked))
+    left = subtract_demand(view.free[0], reservation_row(asked))
     assert left.tolist() == [996, view.free[0, 1], UNLIMITED, UNLIMITED, 508 - 4]
 
 
@@ -67,7 +67,7 @@ def test_the_largest_capacity_is_still_a_limit() -> None:
     capacity = NodeCapacity(1, HUGE, HUGE, HUGE)
     asked = ResourceReservations(memory_bytes=1, disk_bytes=1, pids=1)
     view = cluster_view([a_placement_node(1, capacity=capacity)])
-    left = taken_from(view.free[0], reservation_row(asked))
+    left = subtract_demand(view.free[0], reservation_row(asked))
     assert (left < view.free[0]).tolist() == [False, True, True, True, True]
 
 

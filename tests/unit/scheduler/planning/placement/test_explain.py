@@ -27,7 +27,7 @@ from dray.model import (
     UpdatePolicy,
 )
 from dray.scheduler.planning.placement import (
-    Household,
+    ColocationGroup,
     PlacementNode,
     RefusalReason,
     Shortage,
@@ -159,10 +159,10 @@ def test_who_waits_for_a_household_is_told_who_belongs_to_it(check_text) -> None
     """Also when it follows data that is on a node without room, or that takes nothing."""
     spec = a_service(reservations=reserving(cpus=2))
     tasks = ((a_key("db"), spec, 1), (a_key("web"), spec, 1))
-    group = replace(a_group(spec), household=Household("shop/data", tasks))
+    group = replace(a_group(spec), household=ColocationGroup("shop/data", tasks))
     full = a_placement_node(2, running=(a_share("x", 1, reserving(cpus=3)),))
     waiting = refused([a_placement_node(1, cpus=2), full], group)
-    follows = replace(group, household=Household("shop/data", tasks, node_id(2)))
+    follows = replace(group, household=ColocationGroup("shop/data", tasks, node_id(2)))
     away = a_placement_node(2, accepts_new=False)
     advices = [refused([a_placement_node(1), node], follows).advice for node in (full, away)]
     unmounted = replace(a_group(spec), among=frozenset())

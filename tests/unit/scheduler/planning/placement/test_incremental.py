@@ -26,11 +26,11 @@ from dray.scheduler.planning.placement import (
     ClusterView,
     PlacementNode,
     Placer,
-    RunningShare,
+    RunningTasks,
     TaskGroup,
     cluster_view,
-    folded,
     place,
+    update_view,
 )
 from dray.scheduler.planning.placement.fill import ROWS_MIN
 from tests.builders import (
@@ -59,7 +59,7 @@ SPECS = [
 def a_node(number: int, counts: tuple[int, ...], *, accepts_new: bool = True) -> PlacementNode:
     """Return a node that runs so many tasks of the first services."""
     shares = tuple(
-        RunningShare(a_key(spec.name), count, spec.task.reservations, spec)
+        RunningTasks(a_key(spec.name), count, spec.task.reservations, spec)
         for spec, count in zip(SPECS, counts, strict=False)
         if count
     )
@@ -96,7 +96,7 @@ def test_a_folded_view_says_what_a_new_one_says(
         nodes = {n: node for n, node in {**nodes, **now}.items() if n not in gone}
         before = view.free.copy()
         old = view
-        view = folded(view, now.values(), [node_id(n) for n in gone])
+        view = update_view(view, now.values(), [node_id(n) for n in gone])
         assert np.array_equal(old.free, before)
         assert_same(view, cluster_view(list(nodes.values())))
         groups = [a_group(spec, 2) for spec in SPECS]
@@ -112,11 +112,11 @@ def test_small_rounds_keep_what_was_computed() -> None:
     for number in range(1, 30):
         place(view, [a_group(SPECS[number % 4])])
         assert view.lineage.asks
-        view = folded(view, [a_node(number, (3, 1))])
+        view = update_view(view, [a_node(number, (3, 1))])
         nodes[number - 1] = view.nodes[number - 1]
         followed += view.position > 0
         groups = [a_group(spec) for spec in SPECS]
-        alone = folded(cluster_view(nodes), [])
+        alone = update_view(cluster_view(nodes), [])
         alone.lineage.scoring = view.lineage.scoring  # the mix is that of the lineage's beginning
         assert place(view, groups).placed == place(alone, groups).placed
     assert followed > 20  # a lineage ends when much has changed
@@ -126,8 +126,8 @@ def test_two_views_can_follow_one() -> None:
     """Of two views folded from one, each keeps its own columns."""
     view = cluster_view([a_node(number, (2, 2)) for number in range(1, 40)])
     place(view, [a_group(SPECS[0])])
-    first = folded(view, [a_node(1, (9, 9))])
-    second = folded(view, [a_node(2, (9, 9))])
+    first = update_view(view, [a_node(1, (9, 9))])
+    second = update_view(view, [a_node(2, (9, 9))])
     for each, full in ((first, 1), (second, 2)):
         fresh = cluster_view(each.nodes)
         groups = [a_group(SPECS[0]), a_group(SPECS[1])]
@@ -153,7 +153,7 @@ def test_two_placers_at_a_time_do_not_disturb_each_other() -> None:
 def test_threads_share_a_lineage() -> None:
     """Many rounds at once on one view, and on the one folded from it, give what one alone gives."""
     view = cluster_view([a_node(number, (2, 2)) for number in range(1, 40)])
-    views = [view, folded(view, [a_node(1, (3, 1))])]
+    views = [view, update_view(view, [a_node(1, (3, 1))])]
     groups = [a_group(spec, 2) for spec in SPECS]
     expected = [place(each, groups).placed for each in views]
     with ThreadPoolExecutor(4) as pool:
@@ -171,14 +171,16 @@ def test_a_changed_node_that_became_better_is_seen() -> None:
     ]
     view = cluster_view([full, *others])
     assert place(view, [a_group(spec)]).placed[0].node_id == node_id(2)
-    view = folded(view, [a_placement_node(1, cpus=8, memory_gib=16, running=shares_of(spec, 3))])
+    view = update_view(
+        view, [a_placement_node(1, cpus=8, memory_gib=16, running=shares_of(spec, 3))]
+    )
     assert view.position
     assert place(view, [a_group(spec)]).placed[0].node_id == node_id(1)
 
 
-def shares_of(spec: ServiceSpec, count: int) -> tuple[RunningShare, ...]:
+def shares_of(spec: ServiceSpec, count: int) -> tuple[RunningTasks, ...]:
     """Return so many running tasks of another service that asks for the same."""
-    return (RunningShare(a_key("other"), count, spec.task.reservations, spec),)
+    return (RunningTasks(a_key("other"), count, spec.task.reservations, spec),)
 
 
 def one_by_one(view: ClusterView, group: TaskGroup) -> list[NodeId]:

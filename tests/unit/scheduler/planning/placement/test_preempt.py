@@ -22,7 +22,7 @@ from dray.scheduler.planning.placement import (
     Eviction,
     PlacementNode,
     PlacementRules,
-    RunningShare,
+    RunningTasks,
     TaskGroup,
     cluster_view,
     place,
@@ -36,10 +36,10 @@ def spec(name: str, cpus: float, priority: int = 0, *, preempts: bool = False) -
     return a_service(name, reservations=reserving(cpus), dray=extensions)
 
 
-def share(of: ServiceSpec, count: int = 1, project: str = "shop", ending: int = 0) -> RunningShare:
+def share(of: ServiceSpec, count: int = 1, project: str = "shop", ending: int = 0) -> RunningTasks:
     """Return running tasks of it."""
     key = ServiceKey(project, of.name)
-    return RunningShare(key, count, of.task.reservations, of, ending=ending)
+    return RunningTasks(key, count, of.task.reservations, of, ending=ending)
 
 
 def evicted(nodes: list[PlacementNode], *groups: TaskGroup) -> list[tuple[str, str, int]]:
@@ -114,7 +114,7 @@ def test_gpus_are_freed_where_it_is_known_who_has_them() -> None:
     low = a_service("low", reservations=asked)
     capacity = NodeCapacity(4000, 2**33, gpus=(Gpu("a", "T4"), Gpu("b", "T4")))
     key = ServiceKey("shop", "low")
-    held = RunningShare(key, 2, asked, low, gpu_ids=(("a",), ("b",)))
+    held = RunningTasks(key, 2, asked, low, gpu_ids=(("a",), ("b",)))
     web = a_service(reservations=asked, dray=ServiceExtensions(priority=1, preempt=True))
     known = a_placement_node(1, capacity=capacity, running=(held,))
     assert evicted([known], a_group(web)) == [("n1", "low", 2)]

@@ -23,7 +23,7 @@ from dray.scheduler.planning.placement import (
     MoveGoal,
     MovePlan,
     PlacementNode,
-    RunningShare,
+    RunningTasks,
     TaskGroup,
     cluster_view,
     place,
@@ -32,9 +32,9 @@ from dray.scheduler.planning.placement import (
 from tests.builders import a_key, a_placement_node, a_service, a_slot, node_id, reserving
 
 
-def share(of: ServiceSpec, count: int = 1, *, pinned: bool = False) -> RunningShare:
+def share(of: ServiceSpec, count: int = 1, *, pinned: bool = False) -> RunningTasks:
     """Return running tasks of a service."""
-    return RunningShare(a_key(of.name), count, of.task.reservations, of, pinned=pinned)
+    return RunningTasks(a_key(of.name), count, of.task.reservations, of, pinned=pinned)
 
 
 def carried_out(nodes: list[PlacementNode], plan: MovePlan) -> dict[NodeId, PlacementNode]:

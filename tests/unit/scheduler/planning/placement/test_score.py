@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from numpy.typing import NDArray
 
 from dray.scheduler.planning.placement.score import (
-    BLENDS_SHARE,
+    BLENDS_WEIGHT,
     DEVICE_MILLIS,
     KINDS_MAX,
     LOSS_STEP,
@@ -63,7 +63,7 @@ def test_last_whole_task_is_worth_more_than_its_units() -> None:
     seen = columns([(1000,)] * 2, free=[(499,), (500,)])
     mix = make_mix(seen, [demand(500)], [1.0])
     values = value_rows(seen, rows(2), mix)
-    assert values[1] - values[0] > (1 - BLENDS_SHARE) * 0.5
+    assert values[1] - values[0] > (1 - BLENDS_WEIGHT) * 0.5
 
 
 def test_useless_room_is_used_first() -> None:
@@ -123,7 +123,7 @@ def test_blend_is_the_average_of_all_kinds() -> None:
     seen = columns([(1000,)], free=[(50,)])
     kinds = [demand(200)] * KINDS_MAX + [demand(100)] * KINDS_MAX
     mix = make_mix(seen, kinds, [2.0] * KINDS_MAX + [1.0] * KINDS_MAX)
-    expected = BLENDS_SHARE * 50.5 / 1000  # the count by demand, times demand by node
+    expected = BLENDS_WEIGHT * 50.5 / 1000  # the count by demand, times demand by node
     assert value_rows(seen, rows(1), mix)[0] == pytest.approx(expected)
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 from dray.model import NodeCondition, ServiceMode, ServiceModeKind, ServiceRevision
-from dray.scheduler.planning.rebalance.machines import (
-    AGAIN_S,
-    FEWER_AFTER_S,
-    MORE_AFTER_S,
-    Wishes,
+from dray.scheduler.planning.rebalance.node_autoscaling import (
+    COOLDOWN_S,
+    SCALE_DOWN_AFTER_S,
+    SCALE_UP_AFTER_S,
+    NodeRecommender,
     idle_nodes,
 )
 from dray.scheduler.planning.reconcile import NodeObservation, Observed
@@ -40,15 +40,15 @@ def test_more_when_tasks_wait() -> None:
     """Not at once, and not again before a new machine can have come."""
     snapshot = a_snapshot([a_record(a_service(reservations=reserving(cpus=2)))], {1: []})
     pending = {a_slot(1): "no node has 2 CPUs", a_slot(2): "no node has 2 CPUs"}
-    wishes = Wishes()
+    wishes = NodeRecommender()
     assert wishes.next(snapshot, READY, pending, 0.0) is None
-    wish = wishes.next(snapshot, READY, pending, MORE_AFTER_S)
+    wish = wishes.next(snapshot, READY, pending, SCALE_UP_AFTER_S)
     assert wish is not None
     (service,) = wish.services
     assert (wish.wish, service["service"], service["tasks"]) == ("more", "shop/web", 2)
     assert (service["cpu_millis"], service["reason"]) == (2_000, "no node has 2 CPUs")
-    assert wishes.next(snapshot, READY, pending, MORE_AFTER_S + AGAIN_S - 1) is None
-    assert wishes.next(snapshot, READY, pending, MORE_AFTER_S + AGAIN_S) == wish
+    assert wishes.next(snapshot, READY, pending, SCALE_UP_AFTER_S + COOLDOWN_S - 1) is None
+    assert wishes.next(snapshot, READY, pending, SCALE_UP_AFTER_S + COOLDOWN_S) == wish
 
 
 def test_no_more_when_they_do_not_help() -> None:
@@ -60,13 +60,13 @@ def test_no_more_when_they_do_not_help() -> None:
     changed = replace(three, services={a_key(): replace(record, revision=ServiceRevision(2))})
     waits = {a_slot(number): "no node has the label disk=ssd" for number in (1, 2)}
     waits_less = {a_slot(1): "no node has the label disk=ssd"}
-    wishes = Wishes()
+    wishes = NodeRecommender()
     found = []
     for times, (snapshot, pending) in enumerate(
         ((one, waits), (one, waits), (two, waits_less), (three, waits_less), (changed, waits_less))
     ):
-        wishes.next(snapshot, READY, pending, times * FEWER_AFTER_S * 2)
-        wish = wishes.next(snapshot, READY, pending, (times * 2 + 1) * FEWER_AFTER_S)
+        wishes.next(snapshot, READY, pending, times * SCALE_DOWN_AFTER_S * 2)
+        wish = wishes.next(snapshot, READY, pending, (times * 2 + 1) * SCALE_DOWN_AFTER_S)
         found.append(wish and wish.wish)
     assert found == ["more", "more", "more", "fewer", "more"]
 
@@ -80,9 +80,9 @@ def test_fewer_when_machines_are_idle() -> None:
     }
     nodes = [a_node(3, is_manager=True)]
     snapshot = a_snapshot([a_record(agent), a_record()], tasks, nodes=nodes)
-    wishes = Wishes()
+    wishes = NodeRecommender()
     assert wishes.next(snapshot, READY, {}, 0.0) is None
-    wish = wishes.next(snapshot, READY, {}, FEWER_AFTER_S)
+    wish = wishes.next(snapshot, READY, {}, SCALE_DOWN_AFTER_S)
     assert wish is not None
     assert (wish.wish, [each["name"] for each in wish.machines]) == ("fewer", ["n1"])
 

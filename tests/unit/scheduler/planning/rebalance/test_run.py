@@ -21,9 +21,14 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import RequestId, TaskId
-from dray.scheduler.planning.rebalance import Advance, advanced, is_due, staying
+from dray.scheduler.planning.rebalance import (
+    RebalancingStep,
+    advance_rebalancing,
+    is_due,
+    unmovable_services,
+)
 from dray.scheduler.planning.reconcile import NodeObservation, Observed
-from dray.scheduler.planning.reconcile.inputs.situation import Situation
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.store.core.records import (
     MovesRecord,
@@ -73,7 +78,7 @@ def a_situation(
     *,
     now_s: float = NOW_S,
     reports: Mapping[TaskId, AttemptReport] | None = None,
-) -> Situation:
+) -> PlanningContext:
     """Return the cluster with all nodes ready, and all tasks running but for what is reported."""
     nodes = {
         each: NodeObservation(NodeCondition.READY, NOW_S - 60.0, an_info(number))
@@ -85,17 +90,17 @@ def a_situation(
         for assignment in snapshot.assignments.values()
         for task in assignment.tasks
     }
-    return Situation(
+    return PlanningContext(
         snapshot, Observed(nodes, {**attempts, **(reports or {})}), now_s, CountingIds()
     )
 
 
-def step(situation: Situation) -> Advance:
+def step(situation: PlanningContext) -> RebalancingStep:
     """Take one step."""
-    return advanced(situation, NodeColumns())
+    return advance_rebalancing(situation, NodeColumns())
 
 
-def moves_of(advance: Advance) -> tuple[TaskMove, ...]:
+def moves_of(advance: RebalancingStep) -> tuple[TaskMove, ...]:
     """Return what is on the move."""
     assert advance.record.run is not None
     return advance.record.run.moves
@@ -181,7 +186,7 @@ def test_a_successor_that_fails_ends_and_its_service_is_left_alone() -> None:
     under_way = with_tasks(snapshot, 3, [successor], begun)
     failed = {task_id(50): AttemptReport(task_id(50), 2, AttemptState.STARTING)}
     found = step(a_situation(under_way, reports=failed)).record
-    assert moves_of(Advance(found)) == (replace(move, is_given_up=True),)
+    assert moves_of(RebalancingStep(found)) == (replace(move, is_given_up=True),)
     over = step(a_situation(replace(snapshot, moves=found)))
     assert over.record.run is not None
     assert (over.record.run.failed, over.record.run.moved) == (1, 0)
@@ -266,5 +271,5 @@ def test_who_stays() -> None:
         NodeCondition.READY, 0.0, anonymous_volumes={SlotKey("shop", "db", 1): 0}
     )
     observed = Observed({node_id(1): node})
-    found = staying(snapshot, observed, lambda mode: mode is not RebalanceMode.OFF)
+    found = unmovable_services(snapshot, observed, lambda mode: mode is not RebalanceMode.OFF)
     assert {key.service for key in found} == {"edge", "web", "cache", "slow", "still", "db"}

@@ -16,7 +16,7 @@ from dray.scheduler.planning.reconcile import (
     VolumeRemoval,
     reconcile,
 )
-from dray.scheduler.planning.reconcile.project_removal import AGAIN_S
+from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S
 from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from tests.builders import CountingIds, a_node, a_record, a_snapshot, a_task, an_info, node_id
@@ -72,7 +72,7 @@ def test_nodes_remove_its_own_volumes_alone() -> None:
         VolumeRemoval(node_id(2), "shop", ("shop_data",)),
     )
     assert plan.verdicts == ()
-    assert plan.wake_at_unix_s == NOW_S + AGAIN_S
+    assert plan.wake_at_unix_s == NOW_S + VOLUME_REMOVAL_RETRY_S
     assert [note.subject for note in plan.notes] == ["shop"]
 
 

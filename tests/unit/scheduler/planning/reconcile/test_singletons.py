@@ -10,7 +10,7 @@ import pytest
 from dray.model import NodeCondition, ServiceExtensions
 from dray.names import RequestId
 from dray.scheduler.api.writes.core.cluster.nodes import remove_node
-from dray.scheduler.api.writes.core.draft import Call
+from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.planning.reconcile import (
     MoveTask,
     NodeObservation,
@@ -20,7 +20,7 @@ from dray.scheduler.planning.reconcile import (
     VerdictPut,
     reconcile,
 )
-from dray.scheduler.planning.reconcile.inputs.situation import SINGLETON_MARGIN_S
+from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_MARGIN_S
 from dray.scheduler.store.core.records import NodeVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import (
@@ -47,7 +47,7 @@ def removed(
     if down_since_s:
         known = {node_id(1): NodeVerdict(node_id(1), down_since_s)}
         snapshot = replace(snapshot, node_verdicts=known)
-    call = Call(RequestId(an_id(9)), NOW_S)
+    call = WriteContext(RequestId(an_id(9)), NOW_S)
     return remove_node(snapshot, "n1", condition, call, force=True).after
 
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.model import FailureAction, ServiceRecord, ServiceRevision, UpdatePolicy
-from dray.scheduler.planning.rollout import RolloutStep, SlotView, advance, target_of
+from dray.scheduler.planning.rollout import RolloutStep, SlotView, advance_rollout, target_revision
 from dray.scheduler.planning.rollout.advance import BATCHES_MAX
 from dray.scheduler.store.core.records import RolloutBatch, RolloutVerdict
 from dray.views import RolloutState
@@ -45,7 +45,7 @@ def step(
 ) -> RolloutStep:
     """Return the next step with these slots, from 1."""
     slots = dict(enumerate(views, 1))
-    return advance(record, verdict, slots, now_s, no_way_back=no_way_back)
+    return advance_rollout(record, verdict, slots, now_s, no_way_back=no_way_back)
 
 
 def batches(found: RolloutStep) -> list[tuple[int, ...]]:
@@ -236,7 +236,7 @@ def test_a_rollback_goes_to_the_last_whole_revision_by_its_own_policy() -> None:
     assert failed.verdict is not None
     assert failed.verdict.state is RolloutState.ROLLING_BACK
     assert failed.wake_at_unix_s == 100.0
-    assert target_of(record, failed.verdict) == OLD
+    assert target_revision(record, failed.verdict) == OLD
     new_is_old = SlotView(old=NEW)
     back = step(record, failed.verdict, new_is_old, WELL)
     assert (back.target, batches(back)) == (OLD, [(1,)])

@@ -8,7 +8,7 @@ import pytest
 
 from dray.model import Canary, RequestCounts
 from dray.scheduler.planning.rollout.advance import SlotView
-from dray.scheduler.planning.rollout.canary import Shifted, Traffic, is_worse, shift
+from dray.scheduler.planning.rollout.canary import CanaryProgress, Traffic, advance_canary, is_worse
 from dray.scheduler.store.core.records import CanaryVerdict
 
 STEPS = Canary((5, 50), 300.0, 1.0)
@@ -35,9 +35,9 @@ def test_what_is_worse(old: tuple[int, int], new: tuple[int, int], *, expected: 
     assert is_worse(RequestCounts(*old), RequestCounts(*new), 1.0) is expected
 
 
-def at(verdict: CanaryVerdict, traffic: Traffic, now_s: float = 1_000.0) -> Shifted:
+def at(verdict: CanaryVerdict, traffic: Traffic, now_s: float = 1_000.0) -> CanaryProgress:
     """Return how an update with four slots, whose tasks all serve, goes on."""
-    return shift(STEPS, verdict, WELL, traffic, now_s)
+    return advance_canary(STEPS, verdict, WELL, traffic, now_s)
 
 
 def test_errors_after_a_long_time_without_any_count() -> None:

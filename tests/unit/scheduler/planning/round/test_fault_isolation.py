@@ -9,11 +9,11 @@ import pytest
 
 from dray.model import NodeCapacity, NodeCondition, ProjectSpec, ServiceMode, ServiceSpec
 from dray.scheduler.planning.reconcile import NodeObservation, Observed, Scope, TaskIndex
-from dray.scheduler.planning.round.failing_projects import AGAIN_S, FailingProjects
-from dray.scheduler.planning.round.fault_isolation import planned_in_parts
+from dray.scheduler.planning.round.failing_projects import RETRY_INTERVAL_S, FailingProjects
+from dray.scheduler.planning.round.fault_isolation import plan_with_fault_isolation
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round
-from dray.scheduler.planning.round.transactions import Batch, batches_of
+from dray.scheduler.planning.round.transactions import Batch, step_batches
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import (
@@ -75,7 +75,7 @@ class Planner:
             ids=self.ids,
             scope=scope,
         )
-        return planned, list(batches_of(snapshot, planned.steps, EPOCH))
+        return planned, list(step_batches(snapshot, planned.steps, EPOCH))
 
     def scope(self) -> Scope:
         """Return all services, whatever is asked of them."""
@@ -96,7 +96,7 @@ def started(batches: list[Batch]) -> dict[str, int]:
 def test_the_others_are_planned_in_the_same_round(odd: Any) -> None:
     """One of 21 projects makes planning fail: it is named, and twenty have all their tasks."""
     planner = Planner(odd())
-    planned, batches = planned_in_parts(planner.part, planner.snapshot, planner.scope())
+    planned, batches = plan_with_fault_isolation(planner.part, planner.snapshot, planner.scope())
     assert [each.project for each in planned.plan.failures] == ["odd"]
     assert started(batches) == {f"p{number}": 2 for number in range(20)}
     assert len({step.action.task_id for step in planned.steps}) == 40
@@ -110,7 +110,7 @@ def test_nothing_is_given_more_than_it_has() -> None:
     asked = a_snapshot([a_record(large, project=name) for name in ("one", "two")]).services
     services = {**planner.snapshot.services, **asked}
     planner.snapshot = replace(planner.snapshot, services=services)
-    planned, batches = planned_in_parts(planner.part, planner.snapshot, planner.scope())
+    planned, batches = plan_with_fault_isolation(planner.part, planner.snapshot, planner.scope())
     assert sum(started(batches).values()) == NODES
     assert planned.unplaced == 3
 
@@ -118,7 +118,7 @@ def test_nothing_is_given_more_than_it_has() -> None:
 def test_a_round_in_which_nothing_fails_is_planned_once() -> None:
     """Being ready for failures costs nothing."""
     planner = Planner(None)
-    planned_in_parts(planner.part, planner.snapshot, planner.scope())
+    plan_with_fault_isolation(planner.part, planner.snapshot, planner.scope())
     assert planner.calls == 1
 
 
@@ -130,7 +130,7 @@ def test_a_failure_that_is_no_projects_is_raised() -> None:
         raise RuntimeError("the planner itself")
 
     with pytest.raises(RuntimeError, match="itself"):
-        planned_in_parts(broken, planner.snapshot, planner.scope())
+        plan_with_fault_isolation(broken, planner.snapshot, planner.scope())
 
 
 def test_what_failed_is_told_once_and_tried_again_when_it_changes() -> None:
@@ -140,7 +140,9 @@ def test_what_failed_is_told_once_and_tried_again_when_it_changes() -> None:
     def plan(now_s: float) -> tuple[list[str], bool]:
         """Return the failures that are news, and whether the project was tried."""
         looked = aside.without(planner.scope(), planner.snapshot, now_s)
-        planned, _ = planned_in_parts(planner.part, planner.snapshot, looked, aside.suspects)
+        planned, _ = plan_with_fault_isolation(
+            planner.part, planner.snapshot, looked, aside.suspects
+        )
         fresh = aside.note(looked, planned.plan.failures, planner.snapshot, now_s)
         tried = {key.project for key in looked.services or ()}
         return [each.project for each in fresh], "odd" in tried
@@ -149,12 +151,12 @@ def test_what_failed_is_told_once_and_tried_again_when_it_changes() -> None:
     assert plan(1.0) == ([], False)
     assert "OverflowError" in aside.notes()["odd/odd"]
     assert aside.problems[0].startswith("project odd keeps running unchanged")
-    assert plan(AGAIN_S) == ([], True)
+    assert plan(RETRY_INTERVAL_S) == ([], True)
     mended = a_record(a_service("odd"), project="odd", revision=2)
     services = {**planner.snapshot.services}
     services[next(key for key in services if key.project == "odd")] = mended
     planner.snapshot = replace(planner.snapshot, services=services)
-    assert plan(AGAIN_S + 1.0) == ([], True)
+    assert plan(RETRY_INTERVAL_S + 1.0) == ([], True)
     assert aside.problems == ()
 
 
@@ -165,7 +167,7 @@ def test_a_node_that_makes_no_sense_gets_nothing() -> None:
     nodes = {**planner.observed.nodes}
     nodes[node_id(2)] = replace(nodes[node_id(2)], info=odd)
     planner.observed = Observed(nodes)
-    planned, batches = planned_in_parts(planner.part, planner.snapshot, planner.scope())
+    planned, batches = plan_with_fault_isolation(planner.part, planner.snapshot, planner.scope())
     assert not planned.plan.failures
     assert sum(started(batches).values()) == 6
     assert node_id(2) not in {each.node_id for batch in batches for each in batch.assignments}

@@ -39,11 +39,11 @@ from dray.model import (
 from dray.model.resources import Gpu
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile import ActionReason, NodeObservation, Observed, StopTask
-from dray.scheduler.planning.reconcile.limits.room_at_most import FEW
+from dray.scheduler.planning.reconcile.limits.capacity_bound import TASK_BOUND_MIN
 from dray.scheduler.planning.round.events import round_events
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round
-from dray.scheduler.planning.round.transactions import batches_of
+from dray.scheduler.planning.round.transactions import step_batches
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import assignment_key
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
@@ -148,7 +148,7 @@ class Leader:
             ids=self.ids,
         )
         assignments = dict(self.snapshot.assignments)
-        for batch in batches_of(self.snapshot, planned.steps, EPOCH):
+        for batch in step_batches(self.snapshot, planned.steps, EPOCH):
             assignments |= {each.node_id: stored(each) for each in batch.assignments}
         self.snapshot = replace(self.snapshot, assignments=assignments)
         return planned
@@ -199,7 +199,7 @@ def test_a_mistyped_number_of_replicas_is_not_planned_in_full() -> None:
     leader = Leader(2, ROOM)
     leader.ask(asking("web", 20_000, 1.0))
     planned = leader.round()
-    assert len(planned.steps) + planned.unplaced == FEW
+    assert len(planned.steps) + planned.unplaced == TASK_BOUND_MIN
     [note] = planned.plan.notes
     assert note.subject == "shop/web"
     assert note.message.startswith("19000 of its 20000 replicas are not tried yet: ")
@@ -213,7 +213,7 @@ def test_as_many_replicas_as_there_are_addresses_all_run(is_gang: bool) -> None:
     leader = Leader(3, ROOM, ProjectSpec("shop", gang=is_gang))
     leader.ask(asking("web", 3 * ROOM.tasks_max, 0.0))
     leader.settle()
-    assert len(leader.tasks()) == 3 * ROOM.tasks_max > FEW
+    assert len(leader.tasks()) == 3 * ROOM.tasks_max > TASK_BOUND_MIN
 
 
 @pytest.mark.parametrize("order", UpdateOrder)

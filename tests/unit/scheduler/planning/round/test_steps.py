@@ -15,8 +15,15 @@ from dray.scheduler.planning.reconcile import (
     Observed,
     StopTask,
 )
-from dray.scheduler.planning.round.node_columns import NodeColumns, groups_of
-from dray.scheduler.planning.round.steps import Add, Drop, Edit, Stop, needs_node, steps_of
+from dray.scheduler.planning.round.node_columns import NodeColumns, build_task_groups
+from dray.scheduler.planning.round.steps import (
+    AddEdit,
+    DropEdit,
+    Edit,
+    StopEdit,
+    build_steps,
+    needs_node,
+)
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -76,7 +83,7 @@ def edits_of(
     action: Action, now: Observed, placement: PlacementResult | None = None
 ) -> tuple[Edit, ...]:
     """Return what one action changes at once."""
-    steps = steps_of(
+    steps = build_steps(
         a_world(), now, [action], placement or PlacementResult(), epoch=EPOCH, now_unix_s=5.0
     )
     return steps[0].edits if steps else ()
@@ -91,19 +98,19 @@ def test_a_stop_first_replacement_ends_the_old_task_only() -> None:
     """The new one is made by a later plan; no node is asked for."""
     move = a_move(UpdateOrder.STOP_FIRST)
     assert not needs_node(a_world(), UP, move)
-    assert edits_of(move, UP) == (Stop(node_id(1), task_id(1)),)
+    assert edits_of(move, UP) == (StopEdit(node_id(1), task_id(1)),)
 
 
 def test_a_start_first_replacement_adds_the_new_task_only() -> None:
     """The old one is ended by a later plan; without room nothing is done."""
     move = a_move(UpdateOrder.START_FIRST)
-    assert edits_of(move, UP, placed(2)) == (Add(node_id(2), NEW),)
+    assert edits_of(move, UP, placed(2)) == (AddEdit(node_id(2), NEW),)
     assert edits_of(move, UP) == ()
 
 
 def test_a_move_off_a_node_that_is_gone_is_one_step() -> None:
     """Down or removed for good: the old task leaves as the new one comes, whatever the order."""
-    expected = (Drop(node_id(1), task_id(1)), Add(node_id(2), NEW))
+    expected = (DropEdit(node_id(1), task_id(1)), AddEdit(node_id(2), NEW))
     move = a_move(UpdateOrder.STOP_FIRST, ActionReason.NODE_DOWN)
     assert edits_of(move, DOWN, placed(2)) == expected
     assert edits_of(move, DOWN) == (), "without room it stays where it was"
@@ -115,14 +122,14 @@ def test_ends_need_no_node() -> None:
     """A stop marks, a removal removes."""
     stop = StopTask(a_slot(), task_id(1), node_id(1), ActionReason.SCALED_DOWN)
     forget = ForgetTask(a_slot(), task_id(1), node_id(1), ActionReason.ENDED)
-    assert edits_of(stop, UP) == (Stop(node_id(1), task_id(1)),)
-    assert edits_of(forget, UP) == (Drop(node_id(1), task_id(1)),)
+    assert edits_of(stop, UP) == (StopEdit(node_id(1), task_id(1)),)
+    assert edits_of(forget, UP) == (DropEdit(node_id(1), task_id(1)),)
 
 
 def test_a_volume_is_pinned_once_with_its_first_task() -> None:
     """Two tasks of one round share a volume: the first one pins it, and both are there."""
     actions = [a_creation(1, DATA), a_creation(2, DATA)]
-    first, second = steps_of(a_world(), UP, actions, placed(2, 2), epoch=EPOCH, now_unix_s=5.0)
+    first, second = build_steps(a_world(), UP, actions, placed(2, 2), epoch=EPOCH, now_unix_s=5.0)
     pin = VolumePin("shop", "data", node_id(2), 5.0, node_name="n2")
     assert first.pins == ((volume_key("shop", "data"), pin),)
     assert second.pins == ()
@@ -131,7 +138,7 @@ def test_a_volume_is_pinned_once_with_its_first_task() -> None:
 def test_a_task_that_went_elsewhere_than_its_volume_waits() -> None:
     """The first one decides where the volume is; the other one is left to the next plan."""
     actions = [a_creation(1, DATA), a_creation(2, DATA)]
-    (only,) = steps_of(a_world(), UP, actions, placed(2, 3), epoch=EPOCH, now_unix_s=5.0)
+    (only,) = build_steps(a_world(), UP, actions, placed(2, 3), epoch=EPOCH, now_unix_s=5.0)
     assert only.action == actions[0]
 
 
@@ -141,7 +148,7 @@ def test_alike_tasks_are_one_group() -> None:
         a_slot(3), task_id(103), REVISION, ActionReason.NEW_SLOT, pinned_to=node_id(2)
     )
     gone = CreateTask(a_slot(4), task_id(104), ServiceRevision(9), ActionReason.NEW_SLOT)
-    groups = groups_of(a_world(), [a_creation(1), a_creation(2), pinned, gone])
+    groups = build_task_groups(a_world(), [a_creation(1), a_creation(2), pinned, gone])
     assert [(group.slots, group.pinned_to) for group in groups] == [
         ((a_slot(1), a_slot(2)), None),
         ((a_slot(3),), node_id(2)),

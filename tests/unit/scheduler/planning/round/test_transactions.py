@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.scheduler.planning.round.transactions import Batch, joined
+from dray.scheduler.planning.round.transactions import Batch, merge_batches
 from dray.scheduler.store.interface import Delete, Put
 
 
@@ -11,14 +11,14 @@ def test_a_few_verdicts_are_stored_with_the_first_steps() -> None:
     verdicts = Batch((Put("verdict", b"1"), Delete("old")))
     first, second = Batch((Put("node-1", b"2"),)), Batch((Put("node-1", b"3"),))
     both = Batch((*verdicts.operations, *first.operations))
-    assert joined([verdicts], [first, second]) == [both, second]
+    assert merge_batches([verdicts], [first, second]) == [both, second]
 
 
 def test_verdicts_alone_and_steps_alone_stay() -> None:
     """There is nothing to join."""
     one = Batch((Put("a", b""),))
-    assert joined([one], []) == [one]
-    assert joined([], [one]) == [one]
+    assert merge_batches([one], []) == [one]
+    assert merge_batches([], [one]) == [one]
 
 
 def test_what_is_large_or_written_twice_is_not_joined() -> None:
@@ -27,4 +27,4 @@ def test_what_is_large_or_written_twice_is_not_joined() -> None:
     large = Batch((Put("b", bytes(100_000)),))
     many = Batch(tuple(Put(f"n{number}", b"") for number in range(100)))
     for steps in (same, large, many):
-        assert joined([verdict], [steps]) == [verdict, steps]
+        assert merge_batches([verdict], [steps]) == [verdict, steps]

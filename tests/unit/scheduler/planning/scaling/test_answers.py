@@ -6,7 +6,10 @@ import json
 
 import pytest
 
-from dray.scheduler.planning.scaling.answers import prometheus_answer, queue_answer
+from dray.scheduler.planning.scaling.metric_values import (
+    parse_prometheus_response,
+    parse_queue_output,
+)
 
 
 def _reply(kind: str, result: object) -> bytes:
@@ -35,7 +38,7 @@ def _reply(kind: str, result: object) -> bytes:
 )
 def test_answers_of_prometheus(body: bytes, value: float | None, problem: str) -> None:
     """One number, of any kind of result that has one."""
-    answer = prometheus_answer(body)
+    answer = parse_prometheus_response(body)
     assert answer.value == value
     assert problem in answer.problem
 
@@ -53,6 +56,6 @@ def test_what_a_command_prints(
     output: bytes, exit_code: int, value: float | None, problem: str
 ) -> None:
     """The number, if the command succeeded."""
-    answer = queue_answer(output, exit_code)
+    answer = parse_queue_output(output, exit_code)
     assert answer.value == value
     assert problem in answer.problem

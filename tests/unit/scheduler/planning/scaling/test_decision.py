@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dray.model import Autoscale
-from dray.scheduler.planning.scaling import SHRINK_AFTER_S, Course, decide
+from dray.scheduler.planning.scaling import SCALE_DOWN_WINDOW_S, ScalingState, decide_replicas
 from dray.views import ScalingWish
 
 BOUNDS = Autoscale(2, 10, 70)
@@ -16,10 +16,10 @@ def wish(replicas: int | None) -> ScalingWish:
 
 def followed(*looks: tuple[float, int | None], start: int = 3) -> list[int]:
     """Return the decisions on a service that asks for these numbers at these times."""
-    course: Course | None = None
+    course: ScalingState | None = None
     now, found = start, []
     for at_s, replicas in looks:
-        course = decide(BOUNDS, now, [wish(replicas)], course, at_s)
+        course = decide_replicas(BOUNDS, now, [wish(replicas)], course, at_s)
         now = course.replicas
         found.append(now)
     return found
@@ -27,7 +27,7 @@ def followed(*looks: tuple[float, int | None], start: int = 3) -> list[int]:
 
 def test_it_grows_at_once_and_shrinks_by_the_highest_wish() -> None:
     """A wish holds for five minutes, unless a higher one follows."""
-    late_s = SHRINK_AFTER_S
+    late_s = SCALE_DOWN_WINDOW_S
     assert followed((0, 9), (5, 6), (10, 3), (15, 9), (20, 3)) == [3, 6, 6, 6, 6]
     looks = [(0, 6), (5, 6), (10, 4), (late_s + 6, 4), (late_s + 11, 2), (2 * late_s + 10, 2)]
     assert followed(*looks) == [3, 6, 6, 4, 4, 2]
@@ -35,25 +35,25 @@ def test_it_grows_at_once_and_shrinks_by_the_highest_wish() -> None:
 
 def test_bounds_hold_whatever_is_asked_for() -> None:
     """Also for a service that is outside of them, as after a change of its file."""
-    assert followed((0, 99), (5, 99), (5 + SHRINK_AFTER_S, 0)) == [3, 10, 2]
+    assert followed((0, 99), (5, 99), (5 + SCALE_DOWN_WINDOW_S, 0)) == [3, 10, 2]
     assert followed((0, 1), start=1) == [2]
     assert followed((0, 99), start=50) == [10]
 
 
 def test_what_is_unknown_never_shrinks() -> None:
     """One target is silent: the other one may only ask for more."""
-    late_s = 2 * SHRINK_AFTER_S
+    late_s = 2 * SCALE_DOWN_WINDOW_S
     assert followed((0, 5), (late_s, None), (2 * late_s, None), start=5) == [5, 5, 5]
-    course = decide(BOUNDS, 5, [wish(None), wish(3)], None, 0.0)
-    course = decide(BOUNDS, 5, [wish(None), wish(3)], course, late_s)
+    course = decide_replicas(BOUNDS, 5, [wish(None), wish(3)], None, 0.0)
+    course = decide_replicas(BOUNDS, 5, [wish(None), wish(3)], course, late_s)
     assert course.replicas == 5
-    course = decide(BOUNDS, 5, [wish(None), wish(7)], course, late_s)
-    assert decide(BOUNDS, 5, [wish(None), wish(7)], course, late_s).replicas == 7
+    course = decide_replicas(BOUNDS, 5, [wish(None), wish(7)], course, late_s)
+    assert decide_replicas(BOUNDS, 5, [wish(None), wish(7)], course, late_s).replicas == 7
 
 
 def test_a_number_that_somebody_has_set_is_a_wish() -> None:
     """A new leader, or one that finds another number than its own, lets it be for five minutes."""
-    course = decide(BOUNDS, 3, [wish(3)], None, 0.0)
-    course = decide(BOUNDS, 7, [wish(3)], course, 5.0)
+    course = decide_replicas(BOUNDS, 3, [wish(3)], None, 0.0)
+    course = decide_replicas(BOUNDS, 7, [wish(3)], course, 5.0)
     assert course.replicas == 7
-    assert decide(BOUNDS, 7, [wish(3)], course, 5.0 + SHRINK_AFTER_S).replicas == 3
+    assert decide_replicas(BOUNDS, 7, [wish(3)], course, 5.0 + SCALE_DOWN_WINDOW_S).replicas == 3

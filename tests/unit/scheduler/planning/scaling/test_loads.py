@@ -15,7 +15,7 @@ from dray.model import (
 )
 from dray.names import TaskId
 from dray.scheduler.planning.reconcile import NodeObservation, Observed, TaskIndex
-from dray.scheduler.planning.scaling import wishes_of
+from dray.scheduler.planning.scaling import recommend_replicas
 from tests.builders import (
     GIB,
     a_key,
@@ -59,7 +59,7 @@ def test_only_tasks_that_serve_and_are_warm_count() -> None:
     observed = Observed({node_id(2): NodeObservation(NodeCondition.UNREACHABLE, 0.0)}, attempts)
     held = TaskIndex(snapshot)[a_key()]
     used = usage(400, 9_999, 9_999, 9_999, 9_999)
-    cpu, memory, requests = wishes_of(record, held, observed, used, {}, 60.0, NOW_S)
+    cpu, memory, requests = recommend_replicas(record, held, observed, used, {}, 60.0, NOW_S)
     assert (cpu.target, cpu.measured) == ("cpu_percent", 80.0)
     assert (memory.target, memory.measured) == ("memory_percent", 25.0)
     assert (requests.target, requests.measured, requests.replicas) == ("requests", 12.0, 12)

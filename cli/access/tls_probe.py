@@ -1,0 +1,137 @@
+"""Probes a scheduler's address to diagnose why a TLS connection to it fails.
+
+gRPC reports every such failure as "no connection", and a scheduler that rejects a client
+certificate just closes the connection.
+"""
+
+from __future__ import annotations
+
+import datetime
+import enum
+import socket
+import ssl
+import tempfile
+from typing import Final
+
+from dray.access.identity import AUTHORITY_ORGANIZATION
+from dray.addresses import HostPort
+from dray.clock import SystemClock
+from dray.errors import DrayError, FailedPrecondition, Unavailable
+from dray.tls import Tls
+
+__all__ = ["ProbeResult", "probe_scheduler"]
+
+_TIMEOUT_S: Final = 5.0  # for connecting, and for each response
+_VALIDITY_ERROR_CODES: Final = frozenset({9, 10})  # OpenSSL: certificate not yet valid, expired
+# What every HTTP/2 connection begins with: the preface and empty settings.
+_HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
+
+
+class ProbeResult(enum.Enum):
+    """The kind of server that a probe found."""
+
+    OURS = "ours"
+    """A scheduler of the expected cluster that accepts the client certificate."""
+    REFUSES = "refuses"
+    """A scheduler of that cluster, which does not accept the certificate."""
+    OTHERS = "others"
+    """A scheduler of another cluster."""
+
+
+def probe_scheduler(address: HostPort, tls: Tls) -> ProbeResult:
+    """Open a TLS connection as a dray client would, and classify the server. Blocks.
+
+    Args:
+        address: The scheduler's address.
+        tls: The client certificate, trusted CAs and server name.
+
+    Raises:
+        Unavailable: The address is unreachable.
+        FailedPrecondition: The server is not a scheduler with a cluster-issued certificate, or the
+            local clock is wrong.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(cadata=tls.ca.decode("ascii"))
+    context.set_alpn_protocols(["h2"])
+    with tempfile.NamedTemporaryFile(prefix="dray-") as pair:  # ssl takes files only
+        pair.write(tls.cert + tls.key)
+        pair.flush()
+        context.load_cert_chain(pair.name)
+    with _connect(address) as plain:
+        try:
+            connection = context.wrap_socket(plain, server_hostname=tls.server_name)
+        except ssl.SSLCertVerificationError as error:
+            if error.verify_code in _VALIDITY_ERROR_CODES:
+                raise _clock_error(address) from error
+            if AUTHORITY_ORGANIZATION.encode() in _fetch_certificate(address):
+                return ProbeResult.OTHERS
+            raise _not_scheduler_error(address) from error
+        except OSError as error:
+            if getattr(error, "reason", "") == "WRONG_VERSION_NUMBER":
+                raise _no_tls_error(address) from error
+            raise _not_scheduler_error(address) from error
+        with connection:
+            return _send_preface(connection)
+
+
+def _send_preface(connection: ssl.SSLSocket) -> ProbeResult:
+    """Send the HTTP/2 preface; a server rejects a client certificate only after data is sent."""
+    try:
+        connection.sendall(_HTTP2_PREFACE)
+        return ProbeResult.OURS if connection.recv(1) else ProbeResult.REFUSES
+    except TimeoutError:
+        return ProbeResult.OURS  # it is busy
+    except OSError:
+        return ProbeResult.REFUSES
+
+
+def _connect(address: HostPort) -> socket.socket:
+    try:
+        return socket.create_connection((address.host, address.port), _TIMEOUT_S)
+    except OSError as error:
+        if isinstance(error, ConnectionRefusedError):
+            reason = "refuses connections: no scheduler runs there"
+        elif isinstance(error, TimeoutError):
+            reason = "does not answer"
+        else:
+            reason = f"cannot be reached: {error.strerror or error}"
+        raise Unavailable(
+            f"{address} {reason}",
+            retryable=False,
+            hint="is it a manager's address, and does a firewall let its port through?",
+        ) from error
+
+
+def _fetch_certificate(address: HostPort) -> bytes:
+    """Return the server's certificate (DER) without verifying it; empty if it presents none."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE  # nothing is sent; only the name is inspected
+    try:
+        with _connect(address) as plain, context.wrap_socket(plain) as connection:
+            return connection.getpeercert(binary_form=True) or b""
+    except OSError:
+        return b""
+
+
+def _not_scheduler_error(address: HostPort) -> DrayError:
+    return FailedPrecondition(
+        f"{address} is not a scheduler of a cluster that people log in to",
+        hint="check the address and the port; schedulers listen on 7400 by default",
+    )
+
+
+def _no_tls_error(address: HostPort) -> DrayError:
+    return FailedPrecondition(
+        f"{address} answers without TLS, so nobody can log in or join there",
+        hint=f"if the cluster has no certificates: DRAY_HOST={address} DRAY_INSECURE=1 dray status",
+    )
+
+
+def _clock_error(address: HostPort) -> DrayError:
+    now = datetime.datetime.fromtimestamp(SystemClock().unix_s(), datetime.UTC)
+    return FailedPrecondition(
+        f"the certificate of {address} is not valid at {now:%Y-%m-%d %H:%M} UTC, the "
+        "time on this machine",
+        hint="set the clock: `timedatectl set-ntp true`",
+    )

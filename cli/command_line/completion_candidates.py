@@ -1,0 +1,183 @@
+"""Lists the candidates for shell tab completion.
+
+Each command's parser determines which kind of name an argument takes: node, service, volume and so
+on.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from dray.errors import DrayError, Unavailable
+
+if TYPE_CHECKING:
+    from dray.cli.context import Context
+    from dray.client import Client
+
+__all__ = ["KINDS", "completion_kind", "names"]
+
+RESPONSE_TIMEOUT_S: Final = 1.0  # short, because the user is waiting after pressing Tab
+_T = TypeVar("_T")
+
+# bash expands completions, including command substitutions, and other users choose the names.
+_SHELL_SAFE: Final = re.compile(r"[\w./:@-]+")
+
+
+def completion_kind(words: Sequence[str]) -> str:
+    """Return the key of `KINDS` for the next word; empty for a file or anything else.
+
+    Args:
+        words: The command line before the word that is completed, without `dray`.
+    """
+    from dray.cli.app import VERBS, _whole
+
+    if not words or words[0] not in VERBS:
+        return ""
+    parser: Any = _whole(words[0])
+    rest = list(words[1:])
+    if parser.actions is not None:
+        if not rest or rest[0] not in parser.actions.choices:
+            return ""
+        parser = parser.actions.choices[rest.pop(0)]
+    options: Mapping[str, argparse.Action] = parser._option_string_actions
+    positionals = [action for action in parser._actions if not action.option_strings]
+    given, is_value = 0, False
+    for word in rest:
+        option = options.get(word)
+        if option is None and not is_value:
+            given += not word.startswith("-")
+        is_value = option is not None and option.nargs != 0
+    if is_value:
+        return _argument_kind(options[rest[-1]])
+    return _argument_kind(positionals[min(given, len(positionals) - 1)]) if positionals else ""
+
+
+def _argument_kind(action: argparse.Action) -> str:
+    """Return the kind of name that an argument takes, judged by its metavar."""
+    if action.dest in ("project_name", "context"):
+        return {"project_name": "projects", "context": "contexts"}[action.dest]
+    metavar = str(action.metavar or "")
+    for mark, kind in _KIND_BY_METAVAR.items():
+        if mark in metavar:
+            return kind
+    return ""
+
+
+# The first key that occurs in an argument's metavar wins.
+_KIND_BY_METAVAR: Final = {
+    "[.SLOT]": "tasks",
+    "SERVICE": "services",
+    "VOLUME": "volumes",
+    "NODE": "nodes",
+}
+
+
+def names(context: Context, kind: str) -> list[str]:
+    """Return the existing names of a kind, except those with shell metacharacters."""
+    return sorted(filter(_SHELL_SAFE.fullmatch, KINDS[kind](context))) if kind in KINDS else []
+
+
+def _ask(context: Context, question: Callable[[Client], Awaitable[_T]]) -> _T:
+    """Run a query against the cluster with a short timeout.
+
+    Raises:
+        DrayError: It failed or timed out.
+    """
+    import asyncio
+
+    from dray.cli.connection import ask
+
+    async def in_time(client: Client) -> _T:
+        async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+            return await question(client)
+
+    try:
+        return ask(context, in_time)
+    except TimeoutError as error:
+        raise Unavailable("the cluster does not answer in time") from error
+
+
+def _list_services(context: Context) -> list[str]:
+    """Return the local Compose file's services, or else the cluster's as PROJECT/SERVICE."""
+    from dray.cli.command_line.targets import local_services
+    from dray.cli.exit_status import UsageError
+
+    try:
+        return local_services(context)
+    except UsageError:
+        services = _ask(context, lambda client: client.list_services()).services
+        return [f"{service.record.project}/{service.record.spec.name}" for service in services]
+
+
+def _list_tasks(context: Context) -> list[str]:
+    """Return the services, and the slots of those that have several."""
+    from collections import Counter
+
+    services = _list_services(context)
+    is_here = not any("/" in service for service in services)
+    project = ""
+    if is_here:
+        from dray.cli.command_line.targets import resolve_project
+
+        given = argparse.Namespace(
+            project_name=None, files=None, project_directory=None, env_files=None
+        )
+        project = resolve_project(given, context)
+    try:
+        tasks = _ask(context, lambda client: client.list_tasks(project)).tasks
+    except DrayError:
+        return services  # fall back to the Compose file's services
+    slots = [task.slot for task in tasks]
+    counts = Counter(slot.service_key for slot in slots)
+    several = [
+        f"{'' if is_here else f'{slot.project}/'}{slot.service}.{slot.slot}"
+        for slot in slots
+        if counts[slot.service_key] > 1
+    ]
+    return [*services, *several]
+
+
+def _list_volumes(context: Context) -> list[str]:
+    from dray.cli.storage.core import is_anonymous, volume_display_name
+    from dray.cli.storage.inventory import fetch_inventory
+
+    async def of(client: Client) -> set[str]:
+        storages = (await fetch_inventory(client)).nodes.values()
+        return {
+            volume_display_name(v)
+            for storage in storages
+            for v in storage.volumes
+            if not is_anonymous(v)
+        }
+
+    return list(_ask(context, of))
+
+
+def _list_nodes(context: Context) -> list[str]:
+    return [node.record.name for node in _ask(context, lambda client: client.list_nodes()).nodes]
+
+
+def _list_projects(context: Context) -> list[str]:
+    return [
+        project.name for project in _ask(context, lambda client: client.list_projects()).projects
+    ]
+
+
+def _list_contexts(context: Context) -> list[str]:
+    from dray.cli.access.contexts import Contexts, config_directory
+
+    return list(Contexts(config_directory(dict(context.settings.environment))).names())
+
+
+KINDS: Final[Mapping[str, Callable[[Context], list[str]]]] = {
+    "services": _list_services,
+    "tasks": _list_tasks,
+    "nodes": _list_nodes,
+    "projects": _list_projects,
+    "volumes": _list_volumes,
+    "contexts": _list_contexts,
+}
+"""The function that lists the candidates, for each kind of name."""

@@ -1,0 +1,77 @@
+"""Implements timeouts that count only the time in which the watched processes are idle.
+
+A startup that takes a second on a fast host takes twenty on a small board or under emulation. So
+the total time is not limited, only the time in which no process uses the CPU, which suggests a wait
+for something that will not come. Time spent runnable but not scheduled counts as work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Final
+
+__all__ = ["IdleTimeCounter", "IdleTimeout"]
+
+PROCESSES: Final = Path("/proc")
+_NS: Final = 1e9
+
+
+class IdleTimeCounter:
+    """Accumulates the time in which no watched process was busy."""
+
+    def __init__(self, now_s: float, worked_s: float) -> None:
+        """Start counting.
+
+        Args:
+            now_s: The monotonic time.
+            worked_s: The processes' total busy time so far.
+        """
+        self._began_s = self._last_s = now_s
+        self._worked_s = worked_s
+        self.passed_s = 0.0
+        self.waited_s = 0.0
+
+    def note(self, now_s: float, worked_s: float) -> None:
+        """Add a sample. The total may shrink, because exited processes drop out of it."""
+        passed_s, work_s = now_s - self._last_s, max(0.0, worked_s - self._worked_s)
+        self.waited_s += max(0.0, passed_s - work_s)
+        self._last_s, self._worked_s = now_s, worked_s
+        self.passed_s = now_s - self._began_s
+
+
+class IdleTimeout:
+    """A timeout that advances only while the watched processes are idle."""
+
+    def __init__(self, limit_s: float, process_ids: Callable[[], Iterable[int]]) -> None:
+        """Start counting.
+
+        Args:
+            limit_s: The idle time allowed.
+            process_ids: Returns the processes being waited for and those that they depend on.
+        """
+        self._timeout_s = limit_s
+        self._process_ids = process_ids
+        self.waits = IdleTimeCounter(time.monotonic(), 0.0)
+
+    async def is_over(self) -> bool:
+        """Return whether the processes have been idle for too long."""
+        worked_s = await asyncio.to_thread(_worked_s, tuple(self._process_ids()))
+        self.waits.note(time.monotonic(), worked_s)
+        return self.waits.waited_s >= self._timeout_s
+
+
+def _worked_s(process_ids: tuple[int, ...]) -> float:
+    """Return the total time that the processes' threads were running or runnable."""
+    files = (file for pid in process_ids for file in PROCESSES.glob(f"{pid}/task/*/schedstat"))
+    return sum(map(_read_busy_s, files))
+
+
+def _read_busy_s(file: Path) -> float:
+    try:
+        ran_ns, kept_waiting_ns, _ = file.read_text().split()
+    except (OSError, ValueError):  # the thread has exited
+        return 0.0
+    return (int(ran_ns) + int(kept_waiting_ns)) / _NS

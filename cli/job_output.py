@@ -1,0 +1,145 @@
+"""Streams the output of one job run until the run finishes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING, Final
+
+from dray.cli.screen.status_line import StatusLine
+from dray.cli.views.log_lines import LinePrinter
+from dray.errors import DrayError, FailedPrecondition
+from dray.views import LogLine, LogPositions, LogQuery, LogStream, SlotState, WatchKind
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from dray.cli.context import Context
+    from dray.client import Client
+    from dray.names import TaskId
+    from dray.views import Run
+
+__all__ = ["FollowedRun"]
+
+RETRY_INTERVAL_S: Final = 1.0  # after the log stream broke
+STALL_TIMEOUT_S: Final = 5.0  # without a line, after which the stream is not waited for any more
+_WAITING_STATES: Final = frozenset({SlotState.PENDING, SlotState.STARTING})
+
+
+class FollowedRun:
+    """A job run whose output is copied to this process's stdout and stderr."""
+
+    def __init__(self, client: Client, context: Context, project: str, name: str) -> None:
+        """Follow the run whose service has this name."""
+        self._client = client
+        self._context = context
+        self._project = project
+        self._name = name
+        self._positions = LogPositions()
+        self._printers = {
+            stream: LinePrinter(has_prefix=False, has_time=False, is_color=False)
+            for stream in LogStream
+        }
+        self._shown_ns: dict[tuple[TaskId, int], int] = {}  # time of each attempt's last line
+        self._has_lines = asyncio.Event()
+        self.is_silent = True
+        """Whether it has written nothing yet."""
+
+    async def stream_until_finished(self) -> None:
+        """Print the run's output until it finishes, and warn if lines are missing.
+
+        Raises:
+            DrayError: It was refused.
+        """
+        showing = asyncio.create_task(self._follow(), name="output of the run")
+        try:
+            await self._watch()
+            await self._catch_up()
+        finally:
+            showing.cancel()
+            await asyncio.wait({showing})
+        rest = self._positions.rest_of(LogQuery(self._project, (self._name,)), 0.0)
+        try:
+            async for reply in self._client.stream_logs(rest):
+                self._show(reply.lines)
+                for notice in reply.notices:
+                    if notice.node_id is not None:
+                        self._context.warn(notice.message)
+        except DrayError as error:  # the exit code matters more
+            self._context.warn(f"the last lines may be missing: {error}")
+
+    async def _catch_up(self) -> None:
+        """Wait until the stream has brought the last lines: the node keeps only the end of them."""
+        query = LogQuery(self._project, (self._name,), tail=1)
+        with contextlib.suppress(DrayError, TimeoutError):  # the caller asks for the rest
+            last = [line async for reply in self._client.stream_logs(query) for line in reply.lines]
+            while not self.is_silent and not all(map(self._has_shown, last)):
+                self._has_lines.clear()
+                async with asyncio.timeout(STALL_TIMEOUT_S):
+                    await self._has_lines.wait()
+
+    def _has_shown(self, line: LogLine) -> bool:
+        return self._shown_ns.get((line.task_id, line.attempt), 0) >= line.unix_ns
+
+    async def wait_until_running(self) -> bool:
+        """Wait until its container runs; return False if the run is over before that."""
+        return await self._watch(SlotState.RUNNING)
+
+    async def _watch(self, awaited: SlotState | None = None) -> bool:
+        """Wait for a state or the end of the run, showing meanwhile why it has not started."""
+        kinds = (WatchKind.SERVICE, WatchKind.TASK)
+        exists = False
+        with StatusLine(self._context.err) as status:
+            async for reply in self._client.watch(
+                kinds, self._project, is_patient=True, with_environment=False
+            ):
+                exists = exists and not reply.is_reset
+                for change in reply.changes:
+                    service, task = change.service, change.task
+                    if service is not None and service.record.spec.name == self._name:
+                        exists = not change.is_deleted
+                        if change.is_deleted:
+                            return False
+                    if task is None or task.slot.service != self._name:
+                        continue
+                    if task.state is awaited:
+                        return True
+                    if task.state in _WAITING_STATES and task.reason:
+                        status.show(f"{self._name}: {task.reason}")
+                if reply.is_complete and not exists:
+                    return False
+        return False
+
+    async def _follow(self) -> None:
+        query = LogQuery(self._project, (self._name,), follow=True)
+        while True:
+            try:
+                async for reply in self._client.stream_logs(self._positions.rest_of(query, 0.0)):
+                    self._show(reply.lines)
+            except DrayError:  # the lines come when it is back, or at the end
+                await self._client.clock.sleep(RETRY_INTERVAL_S)
+
+    def _show(self, lines: Iterable[LogLine]) -> None:
+        for line in lines:
+            self._positions.note((line,))
+            self._shown_ns[line.task_id, line.attempt] = line.unix_ns
+            self._has_lines.set()
+            self.is_silent = False
+            file = self._context.err if line.stream is LogStream.STDERR else self._context.out
+            file.write(self._printers[line.stream or LogStream.STDOUT].text(line))
+        self._context.out.flush()
+        self._context.err.flush()
+
+    async def exit_code(self, service: str, number: int) -> int:
+        """Return the run's exit code.
+
+        Raises:
+            FailedPrecondition: The cluster no longer has it.
+        """
+        jobs = (await self._client.list_jobs(self._project, [service])).jobs
+        runs: list[Run] = [run for job in jobs for run in job.runs if run.number == number]
+        if not runs or runs[0].exit_code is None:
+            raise FailedPrecondition(f"how {self._name} ended is no longer known")
+        if runs[0].reason and not runs[0].started_unix_s:
+            self._context.warn(f"{self._name} did not start: {runs[0].reason}")
+        return runs[0].exit_code

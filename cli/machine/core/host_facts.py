@@ -1,0 +1,137 @@
+"""Defines the inputs of the preflight checks: the facts read from a host and its intended setup.
+
+A fact that could not be read is empty or None, and produces no finding.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from types import MappingProxyType
+
+from dray.machine.core.ranges import HostRoute
+
+__all__ = ["EngineFacts", "EngineState", "HostFacts", "InitSystem", "KernelFacts", "SetupPlan"]
+
+
+class InitSystem(enum.Enum):
+    """The host's init system; the value is the command that enables and starts a service."""
+
+    SYSTEMD = "systemctl enable --now {0}"
+    OPENRC = "rc-update add {0} && rc-service {0} start"
+    OTHER = ""
+
+
+class EngineState(enum.Enum):
+    """The result of querying the Docker Engine."""
+
+    ANSWERS = enum.auto()
+    AWAY = enum.auto()
+    SILENT = enum.auto()  # accepts connections but times out
+    UNFIT = enum.auto()  # responds, but is too old or not Docker
+
+
+@dataclass(frozen=True, slots=True)
+class EngineFacts:
+    """The state of the host's Docker Engine.
+
+    Attributes:
+        state: Whether it responds.
+        problem: What is wrong if it does not, as a sentence.
+        info: Its `docker info`.
+        later: Problems that an engine restart or a reboot would cause, each with its fix.
+    """
+
+    state: EngineState
+    problem: str = ""
+    info: Mapping[str, object] = field(default_factory=lambda: MappingProxyType({}))
+    later: tuple[tuple[str, str], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class KernelFacts:
+    """The kernel's support for the node's networking.
+
+    Attributes:
+        release: The output of `uname -r`.
+        lacks: Missing features, each with the error message: "VXLAN (Unknown device type)".
+        refusal: Why this process could not run the tests; empty if it could.
+        is_replaced: Whether the running kernel's modules are gone from disk, as after an upgrade.
+    """
+
+    release: str = ""
+    lacks: tuple[str, ...] = ()
+    refusal: str = ""
+    is_replaced: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class HostFacts:
+    """A snapshot of the facts about one host.
+
+    Attributes:
+        is_root: Whether this process is root.
+        os_ids: `ID` of /etc/os-release, then the words of `ID_LIKE`.
+        services: The init system.
+        programs: The required programs that are installed.
+        etcd_version: "3.4"; empty if unknown.
+        lacking_modules: Requirements of dray's daemons that this Python lacks: "psutil>=7.0".
+        python: The path of this Python.
+        engine: The Docker Engine; None if it was not queried.
+        kernel: The kernel's features.
+        holders: The owner of each port in use, such as "nginx (process 812)" for "7400/tcp"; empty
+            if unknown. The port of dray's own tunnel is omitted.
+        own_ports: The ports that dray's own daemons hold.
+        addresses: The host's IPv4 addresses.
+        routes: Its routes.
+        free_bytes: The free space for dray's data directory.
+        is_clock_right: Whether the clock is synchronized.
+        has_time_service: Whether systemd knows an NTP service.
+        closed: For each active firewall tool, the required ports that it does not open.
+        cluster_files: Existing settings files, which show that the host is in a cluster.
+    """
+
+    is_root: bool = True
+    os_ids: tuple[str, ...] = ()
+    services: InitSystem = InitSystem.OTHER
+    programs: frozenset[str] = frozenset()
+    etcd_version: str = ""
+    missing_requirements: tuple[str, ...] = ()
+    python: str = "python3"
+    engine: EngineFacts | None = None
+    kernel: KernelFacts = KernelFacts()
+    holders: Mapping[str, str] = field(default_factory=lambda: MappingProxyType({}))
+    own_ports: frozenset[str] = frozenset()
+    addresses: tuple[str, ...] = ()
+    routes: tuple[HostRoute, ...] = ()
+    free_bytes: int | None = None
+    is_clock_synchronized: bool | None = None
+    has_time_service: bool = False
+    closed: Mapping[str, tuple[str, ...]] = field(default_factory=lambda: MappingProxyType({}))
+    cluster_files: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class SetupPlan:
+    """The intended setup of the host.
+
+    Attributes:
+        advertise: The address at which other nodes reach it.
+        programs: The programs that must be installed.
+        ports: The ports that it will listen on: "7401/udp".
+        ranges: The cluster's container and service ranges, CIDR; empty if not known yet.
+        is_new_cluster: Whether the cluster is created here, so that its ranges can still change.
+        is_resumed: Whether an earlier attempt is resumed, so that its files and daemons may exist.
+        own_interfaces: The names of the interfaces that the node creates.
+        data: dray's data directory.
+    """
+
+    advertise: str
+    programs: tuple[str, ...] = ()
+    ports: tuple[str, ...] = ()
+    ranges: tuple[str, ...] = ()
+    is_new_cluster: bool = True
+    is_resumed: bool = False
+    own_interfaces: frozenset[str] = frozenset()
+    data: str = "/var/lib/dray"

@@ -1,0 +1,31 @@
+"""Runs a dray command in the terminal while the full-screen TUI is suspended."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shlex
+import signal
+import sys
+from collections.abc import Sequence
+
+__all__ = ["run_in_terminal"]
+
+
+async def run_in_terminal(arguments: Sequence[str], access: Sequence[str]) -> None:
+    """Run a command in this terminal, then wait for the user to press Enter.
+
+    Args:
+        arguments: The command line after `dray`.
+        access: The flags that select the cluster; they are not displayed.
+    """
+    print(f"$ dray {shlex.join(arguments)}", flush=True)
+    command = (sys.executable, "-P", "-m", "dray.cli", *access, *arguments)
+    old_handler = signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C stops only the child
+    try:
+        process = await asyncio.create_subprocess_exec(*command)
+        await process.wait()
+        with contextlib.suppress(EOFError):
+            await asyncio.to_thread(input, "\nPress Enter to return to the screen. ")
+    finally:
+        signal.signal(signal.SIGINT, old_handler)

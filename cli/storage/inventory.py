@@ -1,0 +1,66 @@
+"""Queries nodes concurrently for the images and volumes that their engines store."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from dray.cli.exit_status import UsageError
+from dray.errors import DrayError
+from dray.model import NodeCondition
+
+if TYPE_CHECKING:
+    from dray.client import Client
+    from dray.views import StorageAnswer
+
+__all__ = ["StorageInventory", "fetch_inventory"]
+
+CONCURRENT_REQUESTS_MAX: Final = 16
+_REACHABLE: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
+
+
+@dataclass(frozen=True, slots=True)
+class StorageInventory:
+    """Each node's storage by node name, and a message for each node that was skipped."""
+
+    nodes: dict[str, StorageAnswer]
+    missing: tuple[str, ...] = ()
+
+
+async def fetch_inventory(
+    client: Client, names: Collection[str] = (), *, with_sizes: bool = False
+) -> StorageInventory:
+    """Ask nodes what they store.
+
+    Args:
+        client: The cluster.
+        names: The nodes; empty: all.
+        with_sizes: Also how large volumes are.
+
+    Raises:
+        UsageError: There is no such node.
+    """
+    known = {node.record.name: node for node in (await client.list_nodes()).nodes}
+    if unknown := sorted(set(names) - known.keys()):
+        raise UsageError(f"there is no node {unknown[0]}", hint="see `dray node ls`")
+    semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+    storage: dict[str, StorageAnswer] = {}
+    missing: list[str] = []
+
+    async def ask(name: str) -> None:
+        async with semaphore:
+            try:
+                storage[name] = await client.list_storage(name, with_sizes=with_sizes)
+            except DrayError as error:
+                missing.append(f"{name} is skipped: {error.message}")
+
+    async with asyncio.TaskGroup() as group:
+        for name in sorted(names or known):
+            if known[name].condition in _REACHABLE:
+                group.create_task(ask(name))
+            else:
+                state = known[name].condition.name.lower().replace("_", " ")
+                missing.append(f"{name} is skipped: it is {state}")
+    return StorageInventory(dict(sorted(storage.items())), tuple(sorted(missing)))

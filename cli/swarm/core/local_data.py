@@ -1,0 +1,165 @@
+"""Finds a Swarm service's node-local data (volumes and bind mounts) and the nodes that hold it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from dray.cli.docker_api.core.requests import get_object, get_objects, get_string, get_string_map
+from dray.cli.docker_api.core.values import Json
+from dray.cli.swarm.core.listing import SwarmSnapshot, host_name, is_down
+from dray.model import is_everywhere
+
+__all__ = [
+    "Data",
+    "active_tasks",
+    "data_constraints",
+    "find_service_data",
+    "is_global",
+    "lost_nodes",
+]
+
+_ACTIVE_STATES: Final = frozenset(
+    {
+        "new", "pending", "assigned", "accepted", "preparing", "ready", "starting", "running",
+    }
+)  # fmt: skip
+_STARTED_STATES: Final = frozenset({"running", "complete", "shutdown", "failed"})
+_SHARED_TYPES: Final = frozenset({"nfs", "nfs4", "cifs"})
+
+
+@dataclass(frozen=True, slots=True)
+class Data:
+    """The data that a service keeps on nodes.
+
+    Attributes:
+        volumes: The names of its node-local volumes.
+        folders: The host directories that it bind-mounts.
+        homes: The ids of the nodes where its tasks run, or last ran.
+        is_sole: It writes to data that a task has to itself, so a second task could corrupt it.
+    """
+
+    volumes: tuple[str, ...] = ()
+    folders: tuple[str, ...] = ()
+    homes: tuple[str, ...] = ()
+    is_sole: bool = False
+
+    @property
+    def is_local(self) -> bool:
+        """Whether any of the data is node-local."""
+        return bool(self.volumes or self.folders)
+
+
+def is_global(service: Json) -> bool:
+    """Return whether a service runs once on each node."""
+    mode = get_object(get_object(service, "Spec"), "Mode")
+    return mode.get("Global") is not None or mode.get("GlobalJob") is not None
+
+
+def active_tasks(service: Json, listing: SwarmSnapshot) -> list[Json]:
+    """Return the tasks of a service that run or are about to."""
+    return [
+        task
+        for task in _tasks(service, listing)
+        if get_string(task, "DesiredState") in ("running", "ready", "accepted", "complete")
+        and get_string(get_object(task, "Status"), "State") in _ACTIVE_STATES
+    ]
+
+
+def _tasks(service: Json, listing: SwarmSnapshot) -> Iterable[Json]:
+    return (
+        task for task in listing.tasks if get_string(task, "ServiceID") == get_string(service, "ID")
+    )
+
+
+def find_service_data(service: Json, listing: SwarmSnapshot) -> Data:
+    """Return a service's data and the nodes that hold it."""
+    template = get_object(get_object(service, "Spec"), "TaskTemplate")
+    volumes: list[str] = []
+    directories: list[str] = []
+    shared = is_written = False
+    for mount in get_objects(get_object(template, "ContainerSpec"), "Mounts"):
+        source, kind = get_string(mount, "Source"), get_string(mount, "Type")
+        if not source or kind not in ("volume", "bind") or _is_system_mount(kind, source):
+            continue
+        is_shared = _is_shared(mount, source, kind, listing.network_mount_points)
+        shared |= is_shared
+        is_written |= not mount.get("ReadOnly")
+        if not is_shared:
+            (volumes if kind == "volume" else directories).append(source)
+    running = Counter(
+        filter(None, (get_string(t, "NodeID") for t in active_tasks(service, listing)))
+    )
+    before = listing.held.get(get_string(service, "ID"), ())
+    homes = tuple(sorted(running)) or before or _last_node(service, listing)
+    is_local = bool(volumes or directories)
+    fewest = min(running.values(), default=0) if is_local else running.total()
+    is_sole = is_written and (is_local or shared) and fewest == 1
+    return Data(tuple(volumes), tuple(directories), homes, is_sole)
+
+
+def data_constraints(service: Json, listing: SwarmSnapshot) -> list[str]:
+    """Return constraints that keep a service on the Swarm nodes with its data, if it has any."""
+    data = find_service_data(service, listing)
+    if is_global(service) or not data.is_local:
+        return []
+    nodes = {get_string(node, "ID"): node for node in listing.nodes}
+    homes = [node_id for node_id in data.homes if node_id in nodes]
+    if not homes and len(nodes) == 1:  # it can be nowhere else
+        homes = list(nodes)
+    if len(homes) < 2:
+        return [f"node.id == {node_id}" for node_id in homes]
+    names = {host_name(nodes[node_id]) for node_id in homes}
+    return [
+        f"node.id != {node_id}"
+        for node_id, node in nodes.items()
+        # A machine that has left and joined again is listed twice.
+        if node_id not in homes and not (is_down(node) and host_name(node) in names)
+    ]
+
+
+def lost_nodes(service: Json, listing: SwarmSnapshot) -> dict[str, str]:
+    """Return the down nodes, as names by id, on which the Swarm still counts a task as running.
+
+    The Swarm does so for a day, and waiting for those tasks to stop would take as long.
+    """
+    down = {get_string(node, "ID"): host_name(node) for node in listing.nodes if is_down(node)}
+    return {
+        get_string(task, "NodeID"): down[get_string(task, "NodeID")]
+        for task in _tasks(service, listing)
+        if get_string(task, "NodeID") in down
+        and get_string(get_object(task, "Status"), "State") in _ACTIVE_STATES
+    }
+
+
+def _is_system_mount(kind: str, source: str) -> bool:
+    """Return whether a mount is a system path, such as the engine's socket, and not data."""
+    return kind == "bind" and is_everywhere(source)
+
+
+def _is_shared(mount: Json, source: str, kind: str, network_folders: Iterable[str]) -> bool:
+    """Return whether a mount is on shared storage, the same on every node."""
+    if kind == "bind":
+        return any(
+            f"{source}/".startswith(f"{directory.rstrip('/')}/") for directory in network_folders
+        )
+    driver = get_object(get_object(mount, "VolumeOptions"), "DriverConfig")
+    if get_string(driver, "Name") not in ("", "local"):
+        return True
+    return get_string_map(driver, "Options").get("type", "") in _SHARED_TYPES
+
+
+def _last_node(service: Json, listing: SwarmSnapshot) -> tuple[str, ...]:
+    """Return the node of the newest task that has run; of a service scaled to 0 none is known."""
+    ran = [
+        task
+        for task in _tasks(service, listing)
+        if get_string(task, "NodeID")
+        and get_string(get_object(task, "Status"), "State") in _STARTED_STATES
+    ]
+    newest = max(
+        ran, key=lambda task: get_string(get_object(task, "Status"), "Timestamp"), default=None
+    )
+    return () if newest is None else (get_string(newest, "NodeID"),)

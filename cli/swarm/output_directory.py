@@ -1,0 +1,142 @@
+"""Stores the generated Compose files and the plan in a directory, preserving user edits."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from dray.atomic_files import write_file
+from dray.cli.swarm.core.compose_files import StackFiles
+from dray.cli.swarm.core.plan import Plan
+from dray.compose import Loaded, LoadRequest, Rejected, load
+from dray.compose.canonical.yaml_output import yaml_text
+from dray.errors import FailedPrecondition
+from dray.files import DiskFiles
+from dray.model import string_map
+
+__all__ = [
+    "COMPOSE_NAME",
+    "freeze_stack_files",
+    "is_changed",
+    "load_stack",
+    "read_digests",
+    "write_plan",
+    "write_stack",
+]
+
+COMPOSE_NAME: Final = "compose.yaml"
+_PLAN_NAME: Final = "plan.json"
+_DIGESTS_KEY: Final = "files"  # in the plan: SHA-256 of each file as it was written, by its path
+_PROJECT_NAME_VARIABLE: Final = "COMPOSE_PROJECT_NAME"
+_DIRECTORY_MODE: Final = 0o700  # variables often hold passwords
+
+
+def read_digests(folder: Path) -> dict[str, str]:
+    """Return the digests of the generated files; files written by the user have none."""
+    digests = _read_plan(folder).get(_DIGESTS_KEY)
+    return dict(digests) if isinstance(digests, dict) else {}
+
+
+def _read_plan(folder: Path) -> dict[str, Any]:
+    try:
+        plan = json.loads((folder / _PLAN_NAME).read_bytes())
+    except (OSError, ValueError):  # then all files count as changed, and stay
+        return {}
+    return plan if isinstance(plan, dict) else {}
+
+
+def _digest(content: bytes) -> str:
+    return hashlib.sha256(content).hexdigest()
+
+
+def is_changed(folder: Path, project: str, digests: Mapping[str, str]) -> bool:
+    """Return whether the user has written or edited a stack's Compose file."""
+    path = folder / project / COMPOSE_NAME
+    if not path.is_file():
+        return False
+    return digests.get(f"{project}/{COMPOSE_NAME}") != _digest(path.read_bytes())
+
+
+def write_stack(
+    folder: Path, project: str, files: StackFiles, digests: dict[str, str]
+) -> tuple[str, ...]:
+    """Write a stack's files into its own directory, keeping those that the user has changed.
+
+    Args:
+        folder: The directory of all stacks.
+        project: The stack's project.
+        files: The files generated from the Swarm's current state.
+        digests: The digests of the files as last generated; updated in place.
+
+    Returns:
+        The files that were kept and differ from the generated ones.
+
+    Raises:
+        DrayError: The files cannot be written.
+    """
+    stack_directory = folder / project
+    contents = {COMPOSE_NAME: yaml_text(files.compose).encode(), **files.configs}
+    kept = []
+    for name, content in contents.items():
+        path = stack_directory / name
+        try:
+            path.parent.mkdir(mode=_DIRECTORY_MODE, parents=True, exist_ok=True)
+            before = path.read_bytes() if path.exists() else None
+        except OSError as error:
+            raise FailedPrecondition(f"cannot write {path}: {error.strerror}") from error
+        key = f"{project}/{name}"
+        if before not in (None, content) and digests.get(key) != _digest(before or b""):
+            kept.append(str(path))
+            continue
+        if before != content:
+            write_file(path, content)
+        digests[key] = _digest(content)
+    return tuple(kept)
+
+
+def load_stack(file: Path, environment: Mapping[str, str]) -> Loaded | Rejected:
+    """Return the project that a stack's Compose file describes."""
+    # The variable names a single project, but each stack is a project of its own.
+    variables = {key: value for key, value in environment.items() if key != _PROJECT_NAME_VARIABLE}
+    request = LoadRequest((str(file.absolute()),), environment=string_map(variables))
+    return load(request, DiskFiles())
+
+
+def write_plan(folder: Path, plan: Plan, digests: Mapping[str, str]) -> None:
+    """Write the plan beside the stacks, with the digests of their files.
+
+    Raises:
+        DrayError: The disk refuses.
+    """
+    try:
+        folder.mkdir(mode=_DIRECTORY_MODE, parents=True, exist_ok=True)
+    except OSError as error:
+        raise FailedPrecondition(f"cannot write {folder}: {error.strerror}") from error
+    values: Any = plan.plain()
+    _write_plan(folder, values | {_DIGESTS_KEY: dict(digests)})
+
+
+def freeze_stack_files(file: Path) -> None:
+    """Protect a stack's files from regeneration, as its Swarm services are about to go.
+
+    Args:
+        file: Its Compose file.
+
+    Raises:
+        DrayError: The disk refuses.
+    """
+    directory, project = file.parent.parent, file.parent.name
+    digests = {
+        key: digest
+        for key, digest in read_digests(directory).items()
+        if not key.startswith(f"{project}/")
+    }
+    if plan := _read_plan(directory):
+        _write_plan(directory, plan | {_DIGESTS_KEY: digests})
+
+
+def _write_plan(folder: Path, plan: Mapping[str, Any]) -> None:
+    write_file(folder / _PLAN_NAME, f"{json.dumps(plan, indent=2)}\n".encode())

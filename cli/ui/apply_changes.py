@@ -1,0 +1,253 @@
+"""Dry-runs a change requested in the TUI for its confirmation prompt, and then applies it."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from itertools import groupby
+from typing import TYPE_CHECKING
+
+from dray.cli.commands.down import remove_services
+from dray.cli.storage.core import PlacedVolume, plan_prune, volume_display_name
+from dray.cli.storage.inventory import fetch_inventory
+from dray.cli.storage.pruning import needed_images, remove_unused
+from dray.cli.ui.core.changes import (
+    Change,
+    Confirmation,
+    Remove,
+    RemoveImages,
+    RemoveVolumes,
+    Restart,
+    Revert,
+    RunJob,
+    Scale,
+    SetAvailability,
+    Start,
+    images_question,
+    node_question,
+    remove_question,
+    restart_question,
+    revert_question,
+    run_question,
+    scale_question,
+    start_question,
+    volumes_question,
+)
+from dray.cli.ui.core.usage import service_key
+from dray.cli.wait.drained import describe_unmovable_tasks
+from dray.client import Write
+from dray.errors import FailedPrecondition
+from dray.model import Availability
+from dray.revisions import has_served
+from dray.views import StorageRemoval
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from dray.client import Client
+    from dray.views import PlannedAction, Service
+
+__all__ = ["apply_change", "preview_change"]
+
+_DRY_RUN = Write(dry_run=True)
+
+
+async def preview_change(
+    change: Change, client: Client, services: Mapping[str, Service]
+) -> Confirmation:
+    """Dry-run a change, and return the confirmation prompt that describes its effect.
+
+    Args:
+        change: The change.
+        client: A client of the cluster.
+        services: The services as they are, by their keys.
+
+    Raises:
+        DrayError: It would be refused, for example because the user's role does not allow it.
+    """
+    match change:
+        case Scale():
+            scaled = await client.scale_services(change.project, _replicas(change), _DRY_RUN)
+            return scale_question(change, scaled.actions, services)
+        case Restart():
+            for project, names in _by_project(change):
+                await client.restart_services(project, names, _DRY_RUN)
+            return restart_question(change, services)
+        case Revert(service, revision):
+            reply = await client.revert_service(
+                service.project, service.service, revision, _DRY_RUN
+            )
+            kept = (await client.list_revisions(service.project, service.service)).revisions
+            is_proven = all(
+                has_served(record, kept) for record in kept if record.revision == revision
+            )
+            return revert_question(change, reply.service, is_proven=is_proven)
+        case SetAvailability(nodes, wanted):
+            actions: list[PlannedAction] = []
+            staying = []
+            for node in nodes:
+                actions += (await client.update_node(node, _DRY_RUN, availability=wanted)).actions
+                if wanted is Availability.DRAIN:
+                    staying.append(await describe_unmovable_tasks(client, node))
+            return node_question(change, actions, [text for text in staying if text])
+        case Start():
+            off = tuple(name for name in change.services if _is_off(change.project, name, services))
+            if not off:
+                raise FailedPrecondition("it is not stopped")
+            numbers = [await _previous_replicas(client, change.project, name) for name in off]
+            known = replace(change, services=off, replicas=tuple(numbers))
+            await client.scale_services(change.project, _start_replicas(known), _DRY_RUN)
+            return start_question(known)
+        case RunJob(service):
+            await client.run_service(service.project, service.service, write=_DRY_RUN)
+            return run_question(change)
+        case Remove():
+            await _remove(change, client, _DRY_RUN)
+            return remove_question(change, services)
+        case RemoveImages():
+            return images_question(await _resolve_unused_images(change, client))
+        case RemoveVolumes():
+            return volumes_question(await _check_volumes_unused(change, client))
+
+
+async def apply_change(change: Change, client: Client) -> None:
+    """Apply a change.
+
+    Raises:
+        DrayError: It was refused; of several nodes or projects the earlier ones are changed.
+    """
+    match change:
+        case Scale():
+            await client.scale_services(change.project, _replicas(change))
+        case Restart():
+            for project, names in _by_project(change):
+                await client.restart_services(project, names)
+        case Revert(service, revision):
+            await client.revert_service(service.project, service.service, revision)
+        case SetAvailability(nodes, wanted):
+            for node in nodes:
+                await client.update_node(node, availability=wanted)
+        case Start():
+            await client.scale_services(change.project, _start_replicas(change))
+        case RunJob(service):
+            await client.run_service(service.project, service.service)
+        case Remove():
+            await _remove(change, client, Write())
+        case RemoveImages():
+            if problems := await remove_unused(client, change.prunes):
+                raise FailedPrecondition("; ".join(problems))
+        case RemoveVolumes():
+            await _remove_volumes(change, client)
+
+
+def _replicas(change: Scale) -> dict[str, int]:
+    return dict.fromkeys(change.services, change.replicas)
+
+
+def _is_off(project: str, name: str, services: Mapping[str, Service]) -> bool:
+    service = services.get(service_key(project, name))
+    return service is None or service.record.spec.mode.is_off
+
+
+def _start_replicas(change: Start) -> dict[str, int]:
+    return dict(zip(change.services, change.replicas, strict=True))
+
+
+async def _previous_replicas(client: Client, project: str, service: str) -> int:
+    """Return how many replicas a service had when it last had any; one if it never did."""
+    revisions = (await client.list_revisions(project, service)).revisions
+    return next(
+        (revision.spec.mode.replicas for revision in revisions if revision.spec.mode.replicas), 1
+    )
+
+
+async def _remove(change: Remove, client: Client, write: Write) -> None:
+    if change.services:
+        await remove_services(client, change.project, change.services, write)
+    else:
+        await client.remove_project(change.project, write)
+
+
+async def _resolve_unused_images(change: RemoveImages, client: Client) -> RemoveImages:
+    """Return the change with the images that can be removed from each node.
+
+    Raises:
+        FailedPrecondition: There are none.
+    """
+    inventory, needed = await asyncio.gather(
+        fetch_inventory(client, with_sizes=True), needed_images(client)
+    )
+    prunes = plan_prune(inventory.nodes, needed, is_all=True)
+    if chosen := set(change.images):
+        prunes = [
+            replace(prune, images=images, cache_bytes=0)
+            for prune in prunes
+            if (images := tuple(image for image in prune.images if image.image_id in chosen))
+        ]
+    if not prunes:
+        kept = "containers, services or kept revisions need it"
+        raise FailedPrecondition(kept if change.images else "there is nothing to remove")
+    await _check_removal_permitted(client, prunes[0].node)
+    return replace(change, prunes=tuple(prunes))
+
+
+async def _check_volumes_unused(change: RemoveVolumes, client: Client) -> RemoveVolumes:
+    """Return the change with the volumes as they are now.
+
+    Raises:
+        FailedPrecondition: One is gone, or something uses it.
+    """
+    await _check_removal_permitted(client, change.volumes[0].node)
+    inventory = await fetch_inventory(
+        client, {volume.node for volume in change.volumes}, with_sizes=True
+    )
+    known = {
+        (node, volume.name): volume
+        for node, storage in inventory.nodes.items()
+        for volume in storage.volumes
+    }
+    volumes = []
+    for node, name in [(volume.node, volume.volume.name) for volume in change.volumes]:
+        volume = known.get((node, name))
+        if volume is None:
+            raise FailedPrecondition(f"{node} has no volume {name} any more")
+        if volume.users:
+            users = ", ".join(volume.users)
+            raise FailedPrecondition(
+                f"{users} uses {volume_display_name(volume)} on {node}: stop it first"
+            )
+        volumes.append(PlacedVolume(node, volume))
+    return RemoveVolumes(tuple(volumes))
+
+
+async def _check_removal_permitted(client: Client, node: str) -> None:
+    """Check the user's permission by sending an empty removal to a node.
+
+    Raises:
+        DrayError: The user's role does not allow removals.
+    """
+    async for _ in client.remove_storage(node, StorageRemoval()):
+        pass
+
+
+async def _remove_volumes(change: RemoveVolumes, client: Client) -> None:
+    problems = []
+    for volume in change.volumes:
+        removal = StorageRemoval(volumes=(volume.volume.name,))
+        done = [
+            result async for result in client.remove_storage(volume.node, removal) if result.problem
+        ]
+        problems += [
+            f"{volume_display_name(volume.volume)} stays on {volume.node}: {result.problem}"
+            for result in done
+        ]
+    if problems:
+        raise FailedPrecondition("; ".join(problems))
+
+
+def _by_project(change: Restart) -> list[tuple[str, list[str]]]:
+    keys = sorted(change.services)
+    return [
+        (project, [service.service for service in services])
+        for project, services in groupby(keys, key=lambda key: key.project)
+    ]

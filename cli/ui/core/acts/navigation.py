@@ -1,0 +1,332 @@
+"""Handles the TUI commands that change nothing: navigation, filters, search, copying and shells."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from dray.cli.storage.core import PlacedImage, PlacedVolume
+from dray.cli.ui.core.acts.selection import page_for_selection, selected_services
+from dray.cli.ui.core.details import copyable_values
+from dray.cli.ui.core.effects import Copy, Effect, Quit, Save, Shell
+from dray.cli.ui.core.locations import TABS, PageKind, PageLocation
+from dray.cli.ui.core.pages import ListPage, TextPage
+from dray.cli.views.tables import Table
+from dray.views import Job, Node, Project, Service, Task
+
+if TYPE_CHECKING:
+    from dray.cli.ui.core.session import Session
+
+__all__ = [
+    "back",
+    "copy",
+    "current_filter",
+    "default_file_name",
+    "find",
+    "find_next",
+    "last_search",
+    "mark",
+    "mark_all",
+    "move",
+    "open_page_handler",
+    "open_selected",
+    "open_tab_handler",
+    "quit_ui",
+    "run_typed_command",
+    "save",
+    "set_filter",
+    "set_since",
+    "shell",
+    "show_secrets",
+    "sort",
+    "sort_step_handler",
+    "switch_tab_handler",
+    "toggle_times",
+    "toggle_wrap",
+]
+
+
+def open_page_handler(kind: PageKind) -> Callable[[Session, str], None]:
+    """Return a handler that opens a page of a kind for the selection."""
+
+    def act(session: Session, _: str) -> None:
+        place = page_for_selection(session, kind)
+        if place is None:
+            session.tell("Mark items of one project only", is_bad=True)
+        elif kind in (PageKind.EXPLAIN, PageKind.HISTORY) and not place.service:
+            session.tell("Select one service", is_bad=True)
+        else:
+            session.go(place)
+
+    return act
+
+
+def show_secrets(session: Session, _: str) -> None:
+    """List the secrets and configs of the project that is chosen, or of all."""
+    place = page_for_selection(session, PageKind.SECRETS)
+    session.go(PageLocation(PageKind.SECRETS, place.project if place else session.project))
+
+
+def switch_tab_handler(step: int) -> Callable[[Session, str], None]:
+    """Return a handler that switches to the next tab, or the previous one."""
+
+    def act(session: Session, _: str) -> None:
+        kinds, current = list(TABS), session.pages[0].place.kind
+        at = kinds.index(current) if current in TABS else -1
+        session.go(PageLocation(kinds[(at + step) % len(kinds)], session.project), is_root=True)
+
+    return act
+
+
+def open_tab_handler(kind: PageKind) -> Callable[[Session, str], None]:
+    """Return a handler that opens a tab, replacing the page stack."""
+
+    def act(session: Session, _: str) -> None:
+        session.go(PageLocation(kind, session.project), is_root=True)
+
+    return act
+
+
+def open_selected(session: Session, _: str) -> Effect | None:
+    """Drill down into the selected row."""
+    page = session.page
+    selected = page.selected if isinstance(page, ListPage) else None
+    if selected is None:
+        return None
+    place = page.place
+    match selected.value:
+        case Project() as project:
+            session.go(PageLocation(PageKind.SERVICES, project.name))
+        case Service() as service:
+            record = service.record
+            session.go(PageLocation(PageKind.TASKS, record.project, (record.spec.name,)))
+        case Task() as task:
+            slot = task.slot
+            session.go(PageLocation(PageKind.LOGS, slot.project, (slot.service,), (slot.slot,)))
+        case Job() as job:
+            session.go(PageLocation(PageKind.LOGS, job.project, (job.service,)))
+        case Node() as node:
+            session.go(PageLocation(PageKind.TASKS, session.project, node=node.record.name))
+        case PlacedImage() | PlacedVolume():
+            return copy(session, "")
+        case _ if place.kind is PageKind.ROUTES:
+            session.go(_place_of_subject(selected.value[1].rpartition(":")[0]))
+        case _ if place.kind is PageKind.EVENTS:
+            session.go(_place_of_subject(selected.value.subject))
+        case _ if place.kind is PageKind.HISTORY:
+            session.go(
+                PageLocation(
+                    PageKind.DIFF, place.project, place.services, revision=int(selected.key)
+                )
+            )
+        case _ if place.kind is PageKind.VALUES:
+            return Copy(selected.value[1], selected.value[0])
+    return None
+
+
+def _place_of_subject(subject: str) -> PageLocation:
+    """Return the page of what an event is about: "node n1", "shop", "shop/web", "shop/web.2"."""
+    kind, _, node = subject.partition(" ")
+    if node:
+        return (
+            PageLocation(PageKind.TASKS, node=node)
+            if kind == "node"
+            else PageLocation(PageKind.EVENTS)
+        )
+    project, slash, service = subject.partition("/")
+    name, dot, slot = service.rpartition(".")
+    services = (name if dot and slot.isdecimal() else service,)
+    return (
+        PageLocation(PageKind.TASKS, project, services)
+        if slash
+        else PageLocation(PageKind.SERVICES, project)
+    )
+
+
+def back(session: Session, argument: str) -> None:
+    """Clear the marks, else the filter, else go back one page."""
+    page = session.page
+    if argument.isdecimal():
+        session.back(int(argument))
+    elif isinstance(page, ListPage) and page.marked:
+        page.marked = set()
+    elif page.wanted:
+        page.narrow("")
+    elif len(session.pages) > 1:
+        session.back()
+    else:
+        session.tell("This is the first page; q quits")
+
+
+def move(rows: Callable[[int], int]) -> Callable[[Session, str], None]:
+    """Return a handler that scrolls by a number of rows computed from the page's height."""
+
+    def act(session: Session, _: str) -> None:
+        session.page.move(rows(max(1, session.page.height - 1)))
+
+    return act
+
+
+def set_filter(session: Session, text: str) -> None:
+    """Set the page's filter."""
+    session.page.narrow(text)
+
+
+def current_filter(session: Session) -> str:
+    """Return the page's current filter."""
+    return session.page.wanted
+
+
+def run_typed_command(session: Session, text: str) -> Effect | None:
+    """Carry out a command by its name."""
+    return session.run_line(text)
+
+
+def quit_ui(_session: Session, _: str) -> Effect:
+    """Quit the TUI."""
+    return Quit()
+
+
+def shell(session: Session, _: str) -> Effect | None:
+    """Open a shell in the selected task, or in one of the selected service."""
+    from dray.views import TaskTarget  # a slow import
+
+    page = session.page
+    selected = page.selected if isinstance(page, ListPage) else None
+    if selected is not None and isinstance(selected.value, Task):
+        task = selected.value
+        if task.task_id is None:
+            session.tell("It has no container yet", is_bad=True)
+            return None
+        slot = task.slot
+        name = f"{slot.project}/{slot.service}.{slot.slot}"
+        return Shell(TaskTarget(task.task_id, slot.project), name)
+    services = selected_services(session)
+    if len(services) != 1:
+        session.tell("Select one service or task", is_bad=True)
+        return None
+    (key,) = services
+    slot_number = page.place.slots[0] if len(page.place.slots) == 1 else 0
+    target = TaskTarget(project=key.project, service=key.service, slot=slot_number)
+    return Shell(target, f"{key.project}/{key.service}")
+
+
+def copy(session: Session, _: str) -> Effect | None:
+    """Show the values of what is selected, or copy a whole text."""
+    page = session.page
+    if isinstance(page, TextPage):
+        return Copy(page.whole(), "the text")
+    if not isinstance(page, ListPage) or page.selected is None:
+        return None
+    if page.place.kind is PageKind.VALUES:
+        return open_selected(session, "")
+    selected, place = page.selected, page.place
+    session.go(PageLocation(PageKind.VALUES, place.project, place.services, key=selected.name))
+    values = session.page
+    assert isinstance(values, ListPage)
+    titles = [column.title.lower() for column in page.columns]
+    is_row = isinstance(selected.value, tuple)  # of a table
+    rows = tuple(zip(titles, selected.value, strict=True) if is_row else copyable_values(selected))
+    values.show_table(Table(("NAME", "VALUE"), rows), keys=[name for name, _ in rows])
+    return None
+
+
+def mark(session: Session, _: str) -> None:
+    """Mark the selected entry, or take its mark away."""
+    if isinstance(session.page, ListPage):
+        session.page.mark()
+
+
+def mark_all(session: Session, _: str) -> None:
+    """Mark all that is listed, or nothing."""
+    if isinstance(session.page, ListPage):
+        session.page.mark_all()
+
+
+def sort(session: Session, title: str) -> None:
+    """Sort by the column whose heading begins so."""
+    page = session.page
+    assert isinstance(page, ListPage)
+    titles = [column.title.lower() for column in page.columns]
+    column_index = next(
+        (at for at, heading in enumerate(titles) if heading.startswith(title.lower())), None
+    )
+    if column_index is None:
+        session.tell(f"There is no column {title!r}: {', '.join(titles)}", is_bad=True)
+    else:
+        page.sort(column_index)
+
+
+def sort_step_handler(step: int) -> Callable[[Session, str], None]:
+    """Return a handler that sorts by the column to the right, or to the left."""
+
+    def act(session: Session, _: str) -> None:
+        page = session.page
+        if isinstance(page, ListPage) and page.columns:
+            page.sort((page.sorted_by + step) % len(page.columns))
+
+    return act
+
+
+def toggle_wrap(session: Session, _: str) -> None:
+    """Toggle between wrapping and truncating long lines."""
+    page = session.page
+    assert isinstance(page, TextPage)
+    page.is_wrapped = not page.is_wrapped
+    page.narrow(page.wanted)
+
+
+def toggle_times(session: Session, _: str) -> None:
+    """Toggle the timestamps of log lines."""
+    page = session.page
+    assert isinstance(page, TextPage)
+    page.has_times = not page.has_times
+    page.narrow(page.wanted)
+
+
+def set_since(session: Session, text: str) -> None:
+    """Read logs from another time on."""
+    page = session.page
+    assert isinstance(page, TextPage)
+    page.since = text
+    page.clear()
+    page.reload_count += 1
+
+
+def find(session: Session, text: str) -> None:
+    """Jump to the last match of a text."""
+    page = session.page
+    assert isinstance(page, TextPage)
+    page.searched = text
+    if text and not page.find(-1):
+        session.tell(f"{text!r} is not here", is_bad=True)
+
+
+def last_search(session: Session) -> str:
+    """Return the last search text."""
+    page = session.page
+    return page.searched if isinstance(page, TextPage) else ""
+
+
+def find_next(step: int) -> Callable[[Session, str], None]:
+    """Return a handler that jumps to the next match, or the previous one."""
+
+    def act(session: Session, _: str) -> None:
+        page = session.page
+        if isinstance(page, TextPage) and page.searched:
+            page.find(step)
+
+    return act
+
+
+def save(session: Session, path: str) -> Effect | None:
+    """Write all lines to a file."""
+    page = session.page
+    assert isinstance(page, TextPage)
+    return Save(path, page.whole()) if path else None
+
+
+def default_file_name(session: Session) -> str:
+    """Return a default file name for saving the page."""
+    place = session.page.place
+    return f"{place.subject.replace('/', '-').replace(', ', '-') or place.kind.value}.log"

@@ -1,0 +1,94 @@
+"""Turns the files of `sync+restart` rules into configs and secrets of their services.
+
+In dray a restart creates a new container, which would lack files copied into the old one.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import os.path
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from dray.cli.compose.local_files import list_copyable_files, read_source
+from dray.cli.compose.local_mounts import DIRECTORY_FILES_MAX, LocalFiles, with_copies
+from dray.errors import FailedPrecondition
+from dray.model import Mount, MountKind
+
+if TYPE_CHECKING:
+    from dray.cli.watching.core import WatchRule
+    from dray.model import ProjectSpec, ServiceSpec
+
+__all__ = ["with_sync_restart_files"]
+
+
+def with_sync_restart_files(
+    project: ProjectSpec, rules: Sequence[WatchRule], folder: str
+) -> ProjectSpec:
+    """Return the project with these files among the configs and secrets of their services.
+
+    Args:
+        project: The project.
+        rules: All rules; those of other actions say nothing.
+        folder: The project's directory on this host.
+
+    Raises:
+        FailedPrecondition: They are too many, or outside of the directory.
+    """
+    restart_rules = [rule for rule in rules if rule.action == "sync+restart"]
+    if not restart_rules:
+        return project
+    files = LocalFiles(folder, read_source)
+
+    def bare(service: ServiceSpec) -> ServiceSpec:
+        taken = {mount.target for mount in service.task.container.mounts}
+        mounts = [
+            mount
+            for rule in restart_rules
+            if rule.service == service.name
+            for mount in _mounts(rule, files)
+            if mount.target not in taken
+        ]
+        return _with_mounts(service, tuple(mounts))
+
+    only_these = tuple(map(bare, project.services))
+    copied = {
+        (service.name, mount.target)
+        for service in only_these
+        for mount in service.task.container.mounts
+    }
+    converted = with_copies(dataclasses.replace(project, services=only_these), files, copied)
+    services = (
+        _with_mounts(new, old.task.container.mounts)
+        for new, old in zip(converted.services, project.services, strict=True)
+    )
+    return dataclasses.replace(converted, services=tuple(services))
+
+
+def _mounts(rule: WatchRule, files: LocalFiles) -> list[Mount]:
+    if os.path.isfile(rule.path):
+        names: Sequence[str] | None = ("",)
+    else:
+        names = list_copyable_files(rule.path)
+    if names is None or not files.holds(rule.path):
+        raise FailedPrecondition(
+            f"services.{rule.service}.develop.watch: {rule.path} cannot be copied at the start of "
+            "a container",
+            hint=f"it must be a file, or a folder with up to {DIRECTORY_FILES_MAX} files, "
+            "beside the Compose file; use `action: rebuild` for anything else",
+        )
+    paths = [os.path.join(rule.path, name) if name else rule.path for name in names]
+    paths = [path for path in paths if rule.takes(path)]
+    for path in paths:
+        if obstacle := files.read(path).obstacle:
+            raise FailedPrecondition(
+                f"services.{rule.service}.develop.watch: {path} {obstacle}, so it cannot be copied "
+                "at the start of a container",
+                hint="list it under `ignore`, or use `action: rebuild`",
+            )
+    return [Mount(MountKind.BIND, path, rule.place(path), read_only=True) for path in paths]
+
+
+def _with_mounts(service: ServiceSpec, mounts: tuple[Mount, ...]) -> ServiceSpec:
+    container = dataclasses.replace(service.task.container, mounts=mounts)
+    return dataclasses.replace(service, task=dataclasses.replace(service.task, container=container))

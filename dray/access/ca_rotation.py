@@ -1,0 +1,176 @@
+"""Supports rotating etcd's CA without downtime, and defines the files involved.
+
+etcd reloads its certificate at each handshake, but its trusted CAs only at startup. So the new CA
+signs at once, and the old CA cross-signs ("endorses") it: a peer that trusts only the old CA
+accepts certificates from the new one. Servers restart only to drop the old CA.
+
+A manager has these files, written by both the CLI and the scheduler:
+
+| file | what it holds |
+|---|---|
+| certificate | this server's, then the cross-signed CA certificates |
+| CA bundle | the signing CA, older CAs that are still trusted, the cross-signed certificates |
+| its `.key` | private key of the signing CA |
+| its `.started` | the CAs that the running etcd trusts, and its pid |
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+
+from dray.access.authority import Authority, authority_ids
+from dray.atomic_files import write_file
+from dray.errors import InvalidRequest
+
+__all__ = ["CaBundle", "EtcdStartRecord", "cross_signed_chain", "endorsements", "trusted_ids"]
+
+_ENDORSEMENTS_MAX: Final = 8  # CA rotations that a server may have missed
+
+
+@dataclass(frozen=True, slots=True)
+class CaBundle:
+    """The signing CA, plus the certificates needed while older CAs are still trusted.
+
+    Attributes:
+        authority: The signing CA.
+        others: Certificates (PEM) of the older CAs, then the cross-signed certificates.
+    """
+
+    authority: Authority
+    others: bytes = b""
+
+    @classmethod
+    def of(cls, authorities: Sequence[Authority], now_unix_s: float) -> CaBundle:
+        """Build the bundle from a list of CAs, newest first."""
+        older = b"".join(authority.pem for authority in authorities[1:])
+        return cls(authorities[0], older + endorsements(authorities, now_unix_s))
+
+    @classmethod
+    def from_pem(cls, certificates: bytes, key: bytes) -> CaBundle:
+        """Parse a bundle that `pem` produced.
+
+        Raises:
+            InvalidRequest: It is malformed, or the key does not match.
+        """
+        authority = Authority.from_pem(certificates, key)
+        return cls(authority, _pem(_parse_bundle(certificates)[1:]))
+
+    @property
+    def pem(self) -> bytes:
+        """All certificates, the signing CA's first."""
+        return self.authority.pem + self.others
+
+    @property
+    def endorsements(self) -> bytes:
+        """The cross-signed certificates (PEM) that a server sends in its chain."""
+        certificates = _parse_bundle(self.others) if self.others else []
+        return _pem([cert for cert in certificates if not _is_root(cert)])
+
+
+def endorsements(authorities: Sequence[Authority], now_unix_s: float) -> bytes:
+    """Return certificates (PEM) in which each CA cross-signs its successor.
+
+    Args:
+        authorities: The newest first.
+        now_unix_s: Wall clock.
+    """
+    return b"".join(
+        older.endorse(newer.key.public_key(), now_unix_s)
+        for newer, older in itertools.pairwise(authorities)
+    )
+
+
+def cross_signed_chain(authority: Authority, certificates: bytes) -> bytes:
+    """Return the chain of cross-signed certificates (PEM) from older CAs to this one, newest first.
+
+    A server keeps sending them after the older CAs are dropped, because a peer that has not
+    restarted may trust only those.
+
+    Args:
+        authority: The signing CA.
+        certificates: A PEM bundle; if a CA is cross-signed several times, the first is used.
+
+    Raises:
+        InvalidRequest: They cannot be read.
+    """
+    by_subject = {
+        cert.subject: cert for cert in reversed(_parse_bundle(certificates)) if not _is_root(cert)
+    }
+    chain: list[x509.Certificate] = []
+    wanted = authority.certificate.subject
+    while (
+        len(chain) < _ENDORSEMENTS_MAX and (certificate := by_subject.pop(wanted, None)) is not None
+    ):
+        chain.append(certificate)
+        wanted = certificate.issuer
+    return _pem(chain)
+
+
+def trusted_ids(certificates: bytes) -> tuple[str, ...]:
+    """Return the ids of the root CAs in a `CaBundle.pem` bundle, the signing CA first.
+
+    Raises:
+        InvalidRequest: There is none.
+    """
+    roots = _pem([cert for cert in _parse_bundle(certificates) if _is_root(cert)])
+    return authority_ids(roots)
+
+
+@dataclass(frozen=True, slots=True)
+class EtcdStartRecord:
+    """A record of the local etcd process and the CAs that it loaded at startup.
+
+    Attributes:
+        pid: Its process.
+        trusted: Ids of the CAs that it trusts.
+    """
+
+    pid: int
+    trusted: tuple[str, ...]
+
+    @classmethod
+    def read(cls, authorities: Path) -> EtcdStartRecord | None:
+        """Read the record beside the CA bundle; None if an older release started etcd."""
+        try:
+            record = json.loads(authorities.with_suffix(".started").read_bytes())
+            return cls(int(record["pid"]), tuple(map(str, record["trusted"])))
+        except (OSError, ValueError, KeyError, TypeError):
+            return None
+
+    @staticmethod
+    def note(authorities: Path) -> None:
+        """Write the record for this process, which is about to exec etcd.
+
+        Raises:
+            InvalidRequest: The file holds no CAs.
+            DrayError: The disk is full or broken.
+            OSError: The file cannot be read.
+        """
+        record = {"pid": os.getpid(), "trusted": trusted_ids(authorities.read_bytes())}
+        write_file(authorities.with_suffix(".started"), json.dumps(record).encode())
+
+
+def _parse_bundle(certificates: bytes) -> list[x509.Certificate]:
+    try:
+        return x509.load_pem_x509_certificates(certificates)
+    except ValueError as error:
+        raise InvalidRequest("the authorities cannot be read") from error
+
+
+def _is_root(certificate: x509.Certificate) -> bool:
+    return certificate.subject == certificate.issuer
+
+
+def _pem(certificates: Sequence[x509.Certificate]) -> bytes:
+    return b"".join(
+        certificate.public_bytes(serialization.Encoding.PEM) for certificate in certificates
+    )

@@ -1,0 +1,273 @@
+"""Rewrites references to containers and to Docker's built-in networks in terms of services.
+
+A cluster has no named containers, and Docker's built-in networks are local to a node. So
+`container:NAME` becomes a service of the file, `volumes_from` that service's mounts, an external
+network `host` the node's network namespace, `bridge` a network of the project, and `network_mode:
+NAME` the network of that name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, TypeAlias
+
+from dray.compose.project.reader import Path
+
+__all__ = ["Rewritten", "rewrite_references"]
+
+_Service: TypeAlias = dict[str, Any]
+
+_CONTAINER: Final = "container:"
+_SHARING_KEYS: Final = ("network_mode", "ipc", "pid")
+_BRIDGE: Final = "bridge"
+_BRIDGES: Final = (_BRIDGE, "default")  # as a `network_mode`
+_BUILTIN_NETWORKS: Final = ("host", "none", _BRIDGE)  # the networks that every engine has
+_SOCKET: Final = "/var/run/docker.sock"
+_INHERITED_MAX: Final = 200_000  # services and mounts that `volumes_from` goes through, in all
+_REWRITTEN_KEYS: Final = frozenset({*_SHARING_KEYS, "volumes_from", "use_api_socket"})
+
+
+@dataclass(slots=True)
+class Rewritten:
+    """A canonical config in terms of services.
+
+    Attributes:
+        config: The config; what did not change is shared with the one before.
+        ignored: What has no effect: where, and why.
+        refused: What no cluster can do: where, why, and what to write.
+    """
+
+    config: dict[str, Any]
+    ignored: list[tuple[Path, str]] = field(default_factory=list)
+    refused: list[tuple[Path, str, str]] = field(default_factory=list)
+
+
+def rewrite_references(config: Mapping[str, Any]) -> Rewritten:
+    """Rewrite a canonical config in terms of services. Never raises for its content."""
+    result = Rewritten(dict(config))
+    services = config.get("services")
+    if not isinstance(services, dict):
+        return result
+    stacks = _builtin_networks(config)
+    bridges = [key for key, name in stacks.items() if name == _BRIDGE]
+    for key in bridges:
+        del stacks[key]
+    project = _Rewriter(str(config.get("name") or ""), services, stacks, result)
+    project.bridge = bridges[0] if bridges else _BRIDGE
+    concerned = _REWRITTEN_KEYS | {"networks"} if stacks else _REWRITTEN_KEYS
+    result.config["services"] = {
+        name: service
+        if not isinstance(service, dict) or concerned.isdisjoint(service)
+        else project.service(name, service)
+        for name, service in services.items()
+    }
+    if project.has_bridge or bridges:
+        bridge_network = {"name": f"{project.name}_{_BRIDGE}"}
+        networks = {project.bridge: bridge_network, **_as_mapping(config.get("networks"))}
+        result.config["networks"] = networks | dict.fromkeys(bridges, bridge_network)
+    if project.joined:
+        result.config["networks"] = project.joined | _as_mapping(result.config.get("networks"))
+    return result
+
+
+def _builtin_networks(config: Mapping[str, Any]) -> dict[str, str]:
+    """Return the names of external networks that are Docker's built-in ones, by their keys."""
+    networks = config.get("networks")
+    return {
+        key: network["name"]
+        for key, network in (networks.items() if isinstance(networks, dict) else ())
+        if isinstance(network, dict)
+        and network.get("external")
+        and network.get("name") in _BUILTIN_NETWORKS
+    }
+
+
+class _Rewriter:
+    """The services of a project while they are rewritten."""
+
+    def __init__(
+        self, name: str, services: Mapping[str, Any], stacks: dict[str, str], result: Rewritten
+    ) -> None:
+        self.name = name
+        self.bridge = _BRIDGE
+        self.has_bridge = False
+        self.joined: dict[str, dict[str, object]] = {}  # networks that only `network_mode` names
+        networks = result.config.get("networks")
+        self._networks: dict[str, str] = {
+            str(network.get("name")): key
+            for key, network in (networks.items() if isinstance(networks, dict) else ())
+            if isinstance(network, dict)
+        }
+        self._services = services
+        self._stacks = stacks
+        self._result = result
+        self._inherited = 0
+        self._containers: dict[str, str] = {}
+        for key, service in services.items():
+            container_name = service.get("container_name") if isinstance(service, dict) else None
+            # Without a name: what Docker Compose calls it, today and before version 2.
+            for container in (
+                (container_name,) if container_name else (f"{name}-{key}-1", f"{name}_{key}_1")
+            ):
+                self._containers.setdefault(str(container), key)
+
+    def service(self, name: str, told: _Service) -> _Service:
+        """Return one service in terms of the others."""
+        service = dict(told)
+        for key in _SHARING_KEYS:
+            self._rewrite_container_mode(name, service, key)
+        if service.get("network_mode") in _BRIDGES:
+            del service["network_mode"]
+            service["networks"] = {self.bridge: None}
+            self.has_bridge = True
+        elif (mode := service.get("network_mode")) and _is_network(mode):
+            del service["network_mode"]
+            service["networks"] = {self._key_of(mode): None}
+        self._rewrite_builtin_networks(name, service)
+        if isinstance(service.get("volumes_from"), list):
+            self._rewrite_volumes_from(name, service)
+        if service.pop("use_api_socket", False) is True:
+            _add_mounts(service, [{"type": "bind", "source": _SOCKET, "target": _SOCKET}])
+        return service
+
+    def _key_of(self, network: str) -> str:
+        """Return the key of a network, declaring it as external if the file does not have it."""
+        if network not in self._networks:
+            key = network
+            while key in self._networks.values():
+                key += "_"
+            self.joined[key] = {"name": network, "external": True}
+            self._networks[network] = key
+        return self._networks[network]
+
+    def _rewrite_container_mode(self, name: str, service: _Service, key: str) -> None:
+        """Rewrite `container:NAME` to `service:NAME`, and depend on that service."""
+        mode = service.get(key)
+        if not isinstance(mode, str) or not mode.startswith(_CONTAINER):
+            return
+        other = self._containers.get(mode.removeprefix(_CONTAINER))
+        if other is None:
+            return  # the table of keys reports it
+        if other == name:
+            path = ("services", name, key)
+            hint = f"name another service, or remove {key}"
+            self._result.refused.append((path, "refers to the container itself", hint))
+            del service[key]
+            return
+        service[key] = f"service:{other}"
+        depends = dict(_as_mapping(service.get("depends_on")))
+        if other not in depends and not self._depends_on(other, name):
+            depends[other] = {"condition": "service_started", "restart": True, "required": True}
+            service["depends_on"] = depends
+
+    def _depends_on(self, name: str, other: str) -> bool:
+        """Return whether a service depends on another, directly or indirectly."""
+        seen, waiting = {name}, [name]
+        while waiting:
+            dependencies = _as_mapping(
+                _as_mapping(self._services.get(waiting.pop())).get("depends_on")
+            )
+            waiting += [dependency for dependency in dependencies if dependency not in seen]
+            seen.update(dependencies)
+        return other in seen
+
+    def _rewrite_builtin_networks(self, name: str, service: _Service) -> None:
+        """Rewrite an external network `host` or `none` to the matching `network_mode`."""
+        networks = service.get("networks")
+        if not isinstance(networks, dict):
+            return
+        builtin = [key for key in networks if key in self._stacks]
+        if not builtin:
+            return
+        others = {key: value for key, value in networks.items() if key not in self._stacks}
+        if others:
+            service["networks"] = others
+            self._result.ignored += [
+                (
+                    ("services", name, "networks", key),
+                    "has no effect: not in combination with other networks",
+                )
+                for key in builtin
+            ]
+        else:
+            del service["networks"]
+            service["network_mode"] = self._stacks[builtin[0]]
+
+    def _rewrite_volumes_from(self, name: str, service: _Service) -> None:
+        """Replace `volumes_from` with the mounts of those services."""
+        for index, entry in enumerate(service.pop("volumes_from")):
+            path = ("services", name, "volumes_from", index)
+            source, _, mode = str(entry).removeprefix(_CONTAINER).partition(":")
+            is_container = str(entry).startswith(_CONTAINER)
+            other = self._containers.get(source) if is_container else source
+            if other is None or other not in self._services or other == name:
+                message = "dray does not manage this container"
+                self._result.refused.append((path, message, "name a service of the file"))
+                continue
+            mounts = self._mounts(other, name)
+            if self._inherited > _INHERITED_MAX:
+                message = f"the project inherits more than {_INHERITED_MAX:,} mounts"
+                self._result.refused.append((path, message, "mount volumes by name"))
+                return
+            if not mounts or not all(mount.get("source") for mount in mounts):
+                message = f"{other} shares an anonymous volume, which no other service can mount"
+                hint = "name it under `volumes:`, and mount it in both services"
+                self._result.refused.append((path, message, hint))
+                continue
+            is_read_only = "ro" in mode.split(",")
+            _add_mounts(
+                service,
+                [mount | {"read_only": True} if is_read_only else mount for mount in mounts],
+            )
+
+    def _mounts(self, name: str, heir: str) -> list[dict[str, Any]]:
+        """Return the volumes and binds of a service, including those from its `volumes_from`."""
+        result: dict[object, dict[str, Any]] = {}  # by target; the first one wins
+        seen, pending = {heir}, [(name, False)]
+        while pending and self._inherited <= _INHERITED_MAX:
+            name, is_read_only = pending.pop()
+            if name in seen:
+                continue
+            seen.add(name)
+            service = _as_mapping(self._services.get(name))
+            volumes, sources = (
+                _as_list(service.get("volumes")),
+                _as_list(service.get("volumes_from")),
+            )
+            self._inherited += 1 + len(volumes) + len(sources)
+            for mount in map(_as_mapping, volumes):
+                if mount.get("type") in ("bind", "volume"):
+                    copy = mount | {"read_only": True} if is_read_only else dict(mount)
+                    result.setdefault(mount.get("target"), copy)
+            for entry in reversed(sources):
+                source, _, mode = str(entry).removeprefix(_CONTAINER).partition(":")
+                if str(entry).startswith(_CONTAINER):
+                    source = self._containers.get(source, "")
+                pending.append((source, is_read_only or "ro" in mode.split(",")))
+        return list(result.values())
+
+
+def _as_mapping(value: object) -> dict[str, Any]:
+    """Return the value if it is a mapping, else an empty one; errors are reported elsewhere."""
+    return value if isinstance(value, dict) else {}
+
+
+def _as_list(value: object) -> list[Any]:
+    """Return the value if it is a list, else an empty one; errors are reported elsewhere."""
+    return value if isinstance(value, list) else []
+
+
+def _is_network(mode: object) -> bool:
+    """Return whether a `network_mode` is the name of a network."""
+    return isinstance(mode, str) and ":" not in mode and mode not in _BUILTIN_NETWORKS
+
+
+def _add_mounts(service: _Service, mounts: list[dict[str, Any]]) -> None:
+    """Add mounts to a service, whose own ones win."""
+    existing = _as_list(service.get("volumes"))
+    taken = {mount.get("target") for mount in existing if isinstance(mount, dict)}
+    service["volumes"] = [
+        *existing,
+        *(mount for mount in mounts if mount.get("target") not in taken),
+    ]

@@ -1,0 +1,183 @@
+"""Reads and writes the node's data directory, which holds all state that survives a restart."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, TypeVar
+
+from dray.errors import FailedPrecondition
+from dray.names import NodeId, RandomIds
+from dray.node.agent.core.assignment import AssignedTasks
+from dray.node.agent.disk.atomic_files import lock_directory, make_directory, read_file, write_file
+from dray.node.agent.disk.disk_format import (
+    Identity,
+    NodeConfig,
+    TaskFile,
+    pack_assignment,
+    pack_config,
+    pack_identity,
+    pack_network,
+    unpack_assignment,
+    unpack_config,
+    unpack_identity,
+    unpack_network,
+    unpack_tasks,
+)
+from dray.node.interfaces import NetworkConfig
+
+__all__ = ["Disk", "own_node_id"]
+
+_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+_Value = TypeVar("_Value")
+
+
+class Disk:
+    """The node's data directory. Its methods block: call them in a thread.
+
+    Every write is atomic and durable when the method returns. Files have mode 0600: the
+    configuration contains the keys of gossip.
+
+    Every method raises `DrayError` when reading or writing fails; the old content stays then.
+
+    A file that cannot be decoded (a broken disk, a newer version) is renamed and counts as missing:
+    the engine shows what runs, and the leader sends the rest again.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        """Set the directory; nothing is read or created yet."""
+        self.folder = folder
+        self._lock = -1
+        self._problems: list[str] = []
+
+    def take_problems(self) -> tuple[str, ...]:
+        """Return the files that could not be decoded since the last call, with the reasons."""
+        problems, self._problems = tuple(self._problems), []
+        return problems
+
+    def open(self, new_id: Callable[[], str], unix_s: float) -> Identity:
+        """Create the directory if necessary, lock it, and store a new boot number.
+
+        Args:
+            new_id: Generates the node's id at its first start.
+            unix_s: Wall-clock time.
+
+        Returns:
+            The node's identity, with the new boot number: max(previous + 1, Unix seconds).
+        """
+        make_directory(self.folder)
+        if self._lock < 0:
+            self._lock = lock_directory(self.folder)
+        stored = self._read_identity()
+        if stored is None:
+            stored = Identity(NodeId(new_id()), 0)
+        identity = replace(stored, life=max(stored.life + 1, int(unix_s)))
+        self.write_identity(identity)
+        return identity
+
+    def close(self) -> None:
+        """Release the lock on the directory."""
+        if self._lock >= 0:
+            os.close(self._lock)
+            self._lock = -1
+
+    def write_identity(self, identity: Identity) -> None:
+        """Store the node's identity."""
+        write_file(self.folder / "identity.json", pack_identity(identity))
+
+    def read_config(self) -> NodeConfig | None:
+        """Return the node's configuration; None: it never joined a cluster."""
+        return self._read("config.json", unpack_config)
+
+    def write_config(self, config: NodeConfig) -> None:
+        """Store the node's configuration."""
+        write_file(self.folder / "config.json", pack_config(config))
+
+    def read_network(self) -> NetworkConfig | None:
+        """Return the last network configuration, or None if there is no readable one.
+
+        `dray node doctor` calls this while the daemon runs, so a broken file is not renamed.
+        """
+        data = read_file(self.folder / "network.json")
+        with contextlib.suppress(FailedPrecondition):
+            return None if data is None else unpack_network(data)
+        return None
+
+    def write_network(self, config: NetworkConfig) -> None:
+        """Store the network configuration, for `dray node doctor`."""
+        write_file(self.folder / "network.json", pack_network(config))
+
+    def read_assignment(self) -> AssignedTasks | None:
+        """Return the tasks assigned last; None: what the node should run is *unknown*."""
+        return self._read("assignment.json", unpack_assignment)
+
+    def write_assignment(self, assigned: AssignedTasks) -> None:
+        """Store the assigned tasks."""
+        write_file(self.folder / "assignment.json", pack_assignment(assigned))
+
+    def read_tasks(self) -> TaskFile:
+        """Return the stored tasks."""
+        return self._read("tasks.json", unpack_tasks) or TaskFile()
+
+    def write_tasks(self, data: bytes) -> None:
+        """Store the tasks, encoded by `pack_tasks`."""
+        write_file(self.folder / "tasks.json", data)
+
+    def boot_id(self) -> str:
+        """Return the kernel's boot id, which changes with every boot of the host."""
+        return _BOOT_ID.read_text(encoding="ascii").strip()
+
+    def _read_identity(self) -> Identity | None:
+        """Return the node's identity, from its configuration if its own file is broken.
+
+        Raises:
+            FailedPrecondition: Neither can be read. With a new identity it would be a new node.
+        """
+        data = read_file(self.folder / "identity.json")
+        if data is None:
+            return None
+        try:
+            return unpack_identity(data)
+        except FailedPrecondition as error:
+            config = self.read_config()
+            if config is None:
+                raise
+            self._set_aside("identity.json", error)
+            return Identity(config.record.node_id, 0, config.record.cluster_id)
+
+    def _read(self, name: str, unpack: Callable[[bytes], _Value]) -> _Value | None:
+        data = read_file(self.folder / name)
+        try:
+            return None if data is None else unpack(data)
+        except FailedPrecondition as error:
+            self._set_aside(name, error)
+            return None
+
+    def _set_aside(self, name: str, error: FailedPrecondition) -> None:
+        path = self.folder / name
+        aside = path.with_name(f"{name}.unreadable")
+        with contextlib.suppress(OSError):  # the next write replaces it in any case
+            os.replace(path, aside)
+        self._problems.append(f"{path}: {error.message}; renamed to {aside.name}")
+
+
+def own_node_id(folder: Path, unix_s: float) -> NodeId:
+    """Return this host's node id, generating one if it has none yet.
+
+    This also works while the daemon is running.
+
+    Raises:
+        DrayError: The directory cannot be read or written.
+    """
+    data = read_file(folder / "identity.json")
+    if data is not None:
+        return unpack_identity(data).node_id
+    disk = Disk(folder)
+    try:
+        return disk.open(RandomIds(secrets.randbits).new, unix_s).node_id
+    finally:
+        disk.close()

@@ -1,0 +1,155 @@
+"""Retains the logs of recent job runs on disk after their containers are removed.
+
+There is one file per container in the node's data directory: `PROJECT~SERVICE~SLOT~ATTEMPT~TASK`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from dray.convert.node_messages import log_lines_from_bytes, log_lines_to_bytes
+from dray.errors import DrayError
+from dray.model import SlotKey
+from dray.names import TaskId, is_id, job_of_run
+from dray.node.agent.disk.atomic_files import make_directory, read_file, write_file
+from dray.node.runtime.interface import LogChunk, LogQuery, LogStream, Runtime
+from dray.views import LogLine
+from dray.views import LogStream as LineStream
+
+__all__ = ["KEPT_BYTES_MAX", "LOGS_PER_JOB_MAX", "JobLogStore", "RetainedLog"]
+
+KEPT_BYTES_MAX: Final = 1_048_576  # of one container; the beginning is dropped
+LOGS_PER_JOB_MAX: Final = 20  # containers of one job
+TOTAL_BYTES_MAX: Final = 256 * 1024 * 1024  # of all jobs
+TOTAL_LOGS_MAX: Final = 5_000  # containers of all jobs, also of projects that are gone
+LINES_MAX: Final = 20_000  # of one container
+LINE_OVERHEAD_BYTES: Final = 40  # of a line without its text
+READ_TIMEOUT_S: Final = 10.0
+TRUNCATED: Final = (
+    b"dray: earlier output is missing: the last 20,000 lines or 1 MiB of a job are kept"
+)
+_STREAMS: Final = {LogStream.STDOUT: LineStream.STDOUT, LogStream.STDERR: LineStream.STDERR}
+_LOG_STREAMS: Final = {line: chunk for chunk, line in _STREAMS.items()}
+
+
+@dataclass(frozen=True, slots=True)
+class RetainedLog:
+    """The retained log of one job container, written when the container was removed."""
+
+    path: Path
+    slot: SlotKey
+    attempt: int
+    task_id: TaskId
+    written_unix_s: float
+    size_bytes: int
+
+
+class JobLogStore:
+    """The job logs that the node retains."""
+
+    def __init__(self, folder: Path, runtime: Runtime) -> None:
+        """Set the directory; it is created with the first file."""
+        self._directory = folder
+        self._runtime = runtime
+
+    async def keep(self, slot: SlotKey, task_id: TaskId, attempt: int, container_id: str) -> None:
+        """Save the tail of a container's log, on a best-effort basis.
+
+        The container is removed either way. While the engine is down it stays, and this is called
+        again.
+        """
+        lines: deque[LogLine] = deque()
+        size_bytes, is_truncated = len(TRUNCATED) + LINE_OVERHEAD_BYTES, False
+        with contextlib.suppress(TimeoutError, DrayError):  # what came is kept
+            async with (
+                asyncio.timeout(READ_TIMEOUT_S),
+                self._runtime.logs(container_id, LogQuery(tail_lines=LINES_MAX + 1)) as chunks,
+            ):
+                async for chunk in chunks:
+                    stream = _STREAMS[chunk.stream]
+                    line = LogLine(
+                        task_id, None, 0, chunk.unix_ns, stream, chunk.data, chunk.partial
+                    )
+                    lines.append(line)
+                    size_bytes += len(chunk.data) + LINE_OVERHEAD_BYTES
+                    while size_bytes > KEPT_BYTES_MAX or len(lines) > LINES_MAX:
+                        size_bytes -= len(lines.popleft().line) + LINE_OVERHEAD_BYTES
+                        is_truncated = True
+        if is_truncated:  # a reader that resumes after the gap does not get this line
+            unix_ns = lines[0].unix_ns - 1
+            lines.appendleft(LogLine(task_id, None, 0, unix_ns, LineStream.STDERR, TRUNCATED))
+        if lines:
+            parts = (slot.project, slot.service, str(slot.slot), str(attempt), task_id)
+            await asyncio.to_thread(self._write, "~".join(parts), tuple(lines))
+
+    async def found(self) -> list[RetainedLog]:
+        """Return all retained logs."""
+        return await asyncio.to_thread(self._found)
+
+    async def logs(self, kept: RetainedLog, query: LogQuery) -> AsyncGenerator[LogChunk, None]:
+        """Read a kept output as `Runtime.logs` reads a container's."""
+        for line in await asyncio.to_thread(self._read, kept, query):
+            assert line.stream is not None
+            yield LogChunk(_LOG_STREAMS[line.stream], line.unix_ns, line.line, line.is_partial)
+
+    def _read(self, kept: RetainedLog, query: LogQuery) -> list[LogLine]:
+        lines: Iterable[LogLine] = ()
+        with contextlib.suppress(DrayError):  # a broken file has no lines
+            lines = log_lines_from_bytes(read_file(kept.path) or b"")
+        if query.tail_lines is not None:
+            lines = deque(lines, query.tail_lines)
+        since, until = query.since_unix_ns, query.until_unix_ns
+        return [
+            line
+            for line in lines
+            if (since is None or line.unix_ns > since) and (until is None or line.unix_ns <= until)
+        ]
+
+    def _write(self, name: str, lines: tuple[LogLine, ...]) -> None:
+        with contextlib.suppress(DrayError):  # a full disk: the task's end matters more
+            make_directory(self._directory)
+            write_file(self._directory / name, log_lines_to_bytes(lines))
+        self._drop_oldest()
+
+    def _drop_oldest(self) -> None:
+        """Remove what is beyond the limits."""
+        counts: Counter[tuple[str, str]] = Counter()
+        size_bytes = 0
+        newest_first = sorted(self._found(), key=lambda output: output.written_unix_s, reverse=True)
+        for number, kept in enumerate(newest_first, start=1):
+            job = (kept.slot.project, job_of_run(kept.slot.service) or kept.slot.service)
+            counts[job] += 1
+            size_bytes += kept.size_bytes
+            fits = size_bytes <= TOTAL_BYTES_MAX and number <= TOTAL_LOGS_MAX
+            if counts[job] > LOGS_PER_JOB_MAX or not fits:
+                with contextlib.suppress(OSError):
+                    kept.path.unlink()
+
+    def _found(self) -> list[RetainedLog]:
+        outputs = []
+        with contextlib.suppress(OSError):  # the folder is not there yet
+            for entry in os.scandir(self._directory):
+                parts = entry.name.split("~")
+                if len(parts) != 5 or not is_id(parts[4]):  # half written
+                    continue
+                project, service, slot, attempt, task_id = parts
+                with contextlib.suppress(FileNotFoundError):  # dropped meanwhile
+                    stat = entry.stat()
+                    outputs.append(
+                        RetainedLog(
+                            Path(entry),
+                            SlotKey(project, service, int(slot)),
+                            int(attempt),
+                            TaskId(task_id),
+                            stat.st_mtime,
+                            stat.st_size,
+                        )
+                    )
+        return outputs

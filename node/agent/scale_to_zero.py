@@ -1,0 +1,153 @@
+"""Scales idle services to zero: stops an unused container and restarts it on a connection.
+
+Only the first replica of a service that may scale to zero sleeps; the leader removes the others.
+Its task stays on this node, so no leader is needed to wake it. Peers keep routing connections to
+its address. While nothing listens there, nftables drops the packets and the clients' kernels
+retransmit.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from dray.clock import Clock
+from dray.errors import DrayError
+from dray.log import Logger
+from dray.model import AttemptState
+from dray.names import TaskId
+from dray.node.agent.core.task import BecameIdle, ConnectionArrived, TaskState
+from dray.node.agent.tasks.task_table import TaskTable
+from dray.node.interfaces import NodeNetwork
+from dray.node.runtime.interface import Runtime
+
+__all__ = ["IDLE_TIMEOUT_S", "ScaleToZero"]
+
+IDLE_TIMEOUT_S: Final = 300.0  # without a connection, before a container sleeps
+POLL_INTERVAL_S: Final = 5.0  # poll interval while all of them run
+ASLEEP_POLL_INTERVAL_S: Final = 0.2  # while one sleeps: a client may be waiting
+LISTEN_TIMEOUT_S: Final = 10.0  # after its start; then connections are let through in any case
+
+
+class ScaleToZero:
+    """The controller for this node's tasks that may scale to zero."""
+
+    def __init__(
+        self,
+        tasks: TaskTable,
+        may_sleep: Callable[[TaskId], bool],
+        wake: Callable[[TaskId], None],
+        network: NodeNetwork,
+        runtime: Runtime,
+        clock: Clock,
+        log: Logger,
+    ) -> None:
+        """Watch nothing yet.
+
+        Args:
+            tasks: All tasks of the node.
+            may_sleep: Whether a task's service may.
+            wake: Has a task's runner read its state again.
+            network: Watches connections.
+            runtime: Knows the containers' processes.
+            clock: Measures time.
+            log: Gets warnings.
+        """
+        self._tasks = tasks
+        self._may_sleep = may_sleep
+        self._wake = wake
+        self._network = network
+        self._runtime = runtime
+        self._clock = clock
+        self._log = log
+        self._watched: dict[str, bool] = {}
+        self._busy_at_s: dict[TaskId, float] = {}  # time of the last connection
+        self._blocked: set[TaskId] = set()  # packets are dropped: asleep, waking or idle
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        while True:
+            number = self._tasks.changed.number
+            candidates = list(self._list_candidates())
+            if not candidates and not self._watched:
+                await self._tasks.changed.wait(number)
+                continue
+            try:
+                await self._poll(candidates)
+            except DrayError as error:
+                self._log.warning("connections are not watched", error=str(error))
+                await self._clock.sleep(POLL_INTERVAL_S)
+            await self._clock.sleep(ASLEEP_POLL_INTERVAL_S if self._blocked else POLL_INTERVAL_S)
+
+    def _list_candidates(self) -> Iterator[TaskState]:
+        """Yield the tasks that sleep or may."""
+        for state in self._tasks.states.values():
+            is_first = state.slot.slot == 1 and state.is_wanted and bool(state.address)
+            if is_first and (state.is_asleep or self._may_sleep(state.task_id)):
+                yield state
+
+    async def _poll(self, candidates: list[TaskState]) -> None:
+        ids = {state.task_id for state in candidates}
+        self._blocked &= ids
+        self._busy_at_s = {task_id: at for task_id, at in self._busy_at_s.items() if task_id in ids}
+        self._blocked |= {state.task_id for state in candidates if state.is_asleep}
+        await self._watch(candidates)
+        arrived = await self._network.arrivals() if candidates else frozenset()
+        now_s = self._clock.monotonic_s()
+        self._busy_at_s |= {task.task_id: now_s for task in candidates if task.address in arrived}
+        for task in candidates:
+            state = self._tasks.states.get(task.task_id)
+            if state is None:  # forgotten meanwhile
+                continue
+            try:
+                await self._update_task(state)
+            except DrayError as error:  # its container has just ended; the others go on
+                self._log.debug("connections not counted", task=task.task_id, error=str(error))
+        await self._watch(candidates)
+
+    async def _watch(self, candidates: list[TaskState]) -> None:
+        watched = {state.address: state.task_id in self._blocked for state in candidates}
+        if watched != self._watched:
+            await self._network.watch(watched)
+            self._watched = watched
+
+    async def _update_task(self, state: TaskState) -> None:
+        """Put a task to sleep, wake it, or admit its connections again."""
+        task_id, now_s = state.task_id, self._clock.monotonic_s()
+        busy_at_s = self._busy_at_s.setdefault(task_id, -math.inf if state.is_asleep else now_s)
+        is_busy = now_s - busy_at_s < IDLE_TIMEOUT_S
+        if state.is_asleep:
+            if is_busy or not self._may_sleep(task_id):  # also if it was falling asleep then
+                self._apply_event(task_id, ConnectionArrived())
+        elif state.state is not AttemptState.RUNNING:
+            return
+        elif is_busy:
+            if task_id in self._blocked and await self._is_accepting(state):
+                self._blocked.discard(task_id)
+        elif await self._has_connections(state):
+            self._busy_at_s[task_id] = now_s
+        elif task_id in self._blocked:  # still idle after its packets were blocked
+            self._apply_event(task_id, BecameIdle())
+        else:
+            self._blocked.add(task_id)
+
+    def _apply_event(self, task_id: TaskId, event: BecameIdle | ConnectionArrived) -> None:
+        if task_id in self._tasks.states:
+            self._tasks.apply(task_id, event)
+            self._wake(task_id)
+
+    async def _is_accepting(self, state: TaskState) -> bool:
+        """Return whether a container is listening, or has had enough time to."""
+        if self._clock.unix_s() - state.started_unix_s > LISTEN_TIMEOUT_S:
+            return True
+        pid = await self._pid(state)
+        return bool(pid) and await self._network.is_listening(pid)
+
+    async def _has_connections(self, state: TaskState) -> bool:
+        pid = await self._pid(state)
+        return bool(pid) and await self._network.connections(pid) > 0
+
+    async def _pid(self, state: TaskState) -> int:
+        container = await self._runtime.inspect(state.container_id)
+        return 0 if container is None else container.pid

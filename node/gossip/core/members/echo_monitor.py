@@ -1,0 +1,64 @@
+"""Detects a failed host early by sending ICMP echo requests to the next member on the ring.
+
+A member is probed once a second, so its death goes unnoticed for half a second on average. More
+probes would wake both daemons each time, and each could raise a false suspicion. The kernel alone
+answers an echo request, so a node sends ten a second to its neighbour. Missing replies are not
+evidence: they only start a regular probe immediately.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Protocol
+
+from dray.model import Member
+from dray.names import NodeId
+
+__all__ = ["ECHO_INTERVAL_S", "EchoMonitor", "EchoPort"]
+
+ECHO_INTERVAL_S: Final = 0.1
+# Silence counts after so many replies in a row. A link that loses a quarter of its packets seldom
+# gets there, and adds less than one probe to a hundred.
+STEADY_ECHOES: Final = 10
+MISSED_ECHOES: Final = 2
+# After so many beats without a reply ICMP is taken to be filtered, and is tried only that seldom.
+FILTERED_AFTER_ECHOES: Final = 10
+FILTERED_RETRY_ECHOES: Final = 300
+
+
+class EchoPort(Protocol):
+    """Sends echo requests, without waiting."""
+
+    def ask(self, host: str) -> None:
+        """Send one; a failure to send is a loss."""
+        ...
+
+    def has_answered(self, host: str) -> bool:
+        """Return whether a reply of this host has come since the last call."""
+        ...
+
+
+class EchoMonitor:
+    """Tracks the ICMP echo replies of one member's host."""
+
+    def __init__(self, port: EchoPort) -> None:
+        self._port = port
+        self._watched: tuple[NodeId, int, str] | None = None
+        self._answered = 0  # beats in a row, before those that were missed
+        self._missed = 0
+
+    def beat(self, neighbour: Member | None) -> NodeId | None:
+        """Send the next echo request; return the neighbour if it has just fallen silent."""
+        if neighbour is None:
+            self._watched = None
+            return None
+        watched = (neighbour.node_id, neighbour.life, neighbour.address)
+        if watched != self._watched:
+            self._watched, self._answered, self._missed = watched, 0, 0
+        elif self._port.has_answered(neighbour.address):
+            self._answered, self._missed = 1 if self._missed else self._answered + 1, 0
+        else:
+            self._missed += 1
+        if self._missed < FILTERED_AFTER_ECHOES or self._missed % FILTERED_RETRY_ECHOES == 0:
+            self._port.ask(neighbour.address)
+        is_silent = self._answered >= STEADY_ECHOES and self._missed == MISSED_ECHOES
+        return neighbour.node_id if is_silent else None

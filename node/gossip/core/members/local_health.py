@@ -1,0 +1,71 @@
+"""Tracks local health (Lifeguard), so that a slow node does not declare healthy peers dead.
+
+The *score* rises when indirect probes get no response, when peers suspect this node and when its
+own event loop lags; it falls with every answered probe. Probe timeouts are multiplied by 1 + score,
+but the probe rate stays the same; otherwise a busy host would detect no failure for many seconds.
+Loop lag also suspends verdicts for the length of the lag, so it raises the score only a little.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+__all__ = ["PAUSE_THRESHOLD_S", "LocalHealth"]
+
+PAUSE_THRESHOLD_S: Final = 1.0  # lag this long means that the process or the host was paused
+LATE_SCORE_MAX: Final = 2  # lateness alone raises the score to this
+LAG_REPORT_WINDOW_S: Final = 30.0  # lag is reported as a node fault for this long
+
+
+class LocalHealth:
+    """This node's local health score, and whether it may declare peers failed."""
+
+    def __init__(self, score_max: int, late_after_s: float) -> None:
+        self._score_max = score_max
+        self._late_after_s = late_after_s
+        self._score = 0
+        self._no_judge_until_s = float("-inf")
+        self._worst: tuple[float, float] = (float("-inf"), 0.0)
+        self.late = 0
+
+    @property
+    def score(self) -> int:
+        """Return the score, 0 (well) to its maximum."""
+        return self._score
+
+    @property
+    def scale(self) -> int:
+        """Return the multiplier for probe timeouts."""
+        return 1 + self._score
+
+    def add(self, points: int) -> None:
+        """Raise the score, or lower it by negative points."""
+        self._score = max(0, min(self._score_max, self._score + points))
+
+    def note_lateness(self, lateness_s: float, now_s: float) -> bool:
+        """Record event loop lag; return whether it is large enough to suspend verdicts."""
+        if lateness_s <= self._late_after_s:
+            return False
+        self.late += 1
+        # One standstill makes many timers late.
+        if self.may_judge(now_s) and self._score < LATE_SCORE_MAX:
+            self.add(1)
+        self._no_judge_until_s = max(
+            self._no_judge_until_s, now_s + min(lateness_s, PAUSE_THRESHOLD_S)
+        )
+        if now_s - self._worst[0] > LAG_REPORT_WINDOW_S or lateness_s > self._worst[1]:
+            self._worst = (now_s, lateness_s)
+        return True
+
+    def may_judge(self, now_s: float) -> bool:
+        """Return whether verdicts are allowed, that is, not suspended after loop lag."""
+        return now_s >= self._no_judge_until_s
+
+    def suspension_left_s(self, now_s: float) -> float:
+        """Return how long verdicts are still suspended."""
+        return max(0.0, self._no_judge_until_s - now_s)
+
+    def lateness_s(self, now_s: float) -> float:
+        """Return the greatest lateness of the last half minute."""
+        at_s, lateness_s = self._worst
+        return lateness_s if now_s - at_s <= LAG_REPORT_WINDOW_S else 0.0

@@ -1,0 +1,88 @@
+"""Detects a host reboot or power-off through systemd, and extends the daemon's stop timeout."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import enum
+import os
+import socket
+from collections.abc import AsyncIterator
+from typing import Final
+
+__all__ = ["HostShutdown", "detect_host_shutdown", "extend_stop_timeout", "parse_shutdown_job"]
+
+SYSTEMCTL_TIMEOUT_S: Final = 10.0
+EXTEND_EVERY_S: Final = 10.0
+EXTENSION_S: Final = 60.0  # from each request; then systemd kills the service
+
+
+class HostShutdown(enum.Enum):
+    """The kind of host shutdown."""
+
+    RESTART = 1
+    OFF = 2
+
+
+_TARGETS: Final = {
+    "reboot.target": HostShutdown.RESTART,
+    "kexec.target": HostShutdown.RESTART,
+    "soft-reboot.target": HostShutdown.RESTART,
+    "poweroff.target": HostShutdown.OFF,
+    "halt.target": HostShutdown.OFF,
+}
+
+
+async def detect_host_shutdown() -> HostShutdown | None:
+    """Return the kind of host shutdown; None if there is none or systemd does not respond."""
+    try:
+        process = await asyncio.create_subprocess_exec(
+            *("systemctl", "list-jobs", "--plain", "--no-legend", "--no-pager"),
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.DEVNULL,
+        )
+    except OSError:
+        return None
+    try:
+        async with asyncio.timeout(SYSTEMCTL_TIMEOUT_S):
+            jobs, _ = await process.communicate()
+    except TimeoutError:
+        process.kill()
+        await process.wait()
+        return None
+    return parse_shutdown_job(jobs.decode(errors="replace"))
+
+
+def parse_shutdown_job(jobs: str) -> HostShutdown | None:
+    """Find a shutdown in systemd's list of jobs, with lines such as `12 reboot.target start …`."""
+    for line in jobs.splitlines():
+        match line.split():
+            case [_, unit, "start", *_] if unit in _TARGETS:
+                return _TARGETS[unit]
+    return None
+
+
+@contextlib.asynccontextmanager
+async def extend_stop_timeout() -> AsyncIterator[None]:
+    """Extend systemd's stop timeout for this service while the block runs."""
+    address = os.environ.get("NOTIFY_SOCKET", "")  # noqa: TID251 - systemd's, not a setting
+    asking = asyncio.create_task(_extend_timeout(address), name="extend stop timeout")
+    try:
+        yield
+    finally:
+        asking.cancel()
+        await asyncio.wait({asking})
+
+
+async def _extend_timeout(address: str) -> None:
+    if not address:
+        return
+    if address.startswith("@"):  # an abstract socket
+        address = "\0" + address[1:]
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
+        notify.setblocking(False)
+        while True:
+            with contextlib.suppress(OSError):
+                notify.sendto(f"EXTEND_TIMEOUT_USEC={EXTENSION_S * 1e6:.0f}".encode(), address)
+            await asyncio.sleep(EXTEND_EVERY_S)

@@ -1,0 +1,72 @@
+"""Filters routine container veth events out of rtnetlink, so they trigger no network check.
+
+Each container start or exit causes a dozen rtnetlink messages, and a check runs seven programs. The
+only thing that can go wrong with such an interface is that it stays outside the bridge, so that is
+tracked. The module is pure.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+
+from dray.node.network.core.netlink import attributes, messages, value
+
+__all__ = ["BRIDGE_JOIN_TIMEOUT_S", "UnbridgedLinks"]
+
+BRIDGE_JOIN_TIMEOUT_S: Final = (
+    0.5  # a container's interface has joined the bridge by then, or has gone
+)
+LINKS_MAX: Final = 4_096  # that are outside at a time; one more needs a check
+
+# linux/rtnetlink.h and linux/if_link.h
+_NEW_LINK, _DELETE_LINK = 16, 17
+_LINK: Final = struct.Struct("=B3xi8x")  # family, index
+_NAME, _MASTER, _EVENT = 3, 10, 44
+_FEATURES: Final = struct.pack("=I", 2)  # the event of a bridge that gains or loses a port
+_VETH_PREFIX: Final = b"veth"  # Docker's interface name prefix
+
+
+class UnbridgedLinks:
+    """The container interfaces that were outside any bridge in their last rtnetlink message."""
+
+    def __init__(self) -> None:
+        """Know of none."""
+        self._since_s: dict[int, float] = {}  # by index, oldest first
+
+    def note(self, datagram: bytes, now_s: float) -> bool:
+        """Process an rtnetlink datagram; return whether it needs no check."""
+        others = [
+            kind
+            for kind, _, body in messages(datagram)
+            if not self._track_message(kind, body, now_s)
+        ]
+        return not others and len(self._since_s) <= LINKS_MAX
+
+    def _track_message(self, kind: int, body: bytes, now_s: float) -> bool:
+        if kind not in (_NEW_LINK, _DELETE_LINK) or len(body) < _LINK.size:
+            return False
+        family, index = _LINK.unpack_from(body)
+        attrs = attributes(body[_LINK.size :])
+        if not value(attrs, _NAME).startswith(_VETH_PREFIX):
+            return value(attrs, _EVENT) == _FEATURES
+        if family:  # a bridge port message; the interface's own message follows
+            return True
+        if kind == _DELETE_LINK or _MASTER in attrs:
+            self._since_s.pop(index, None)
+        else:
+            self._since_s.setdefault(index, now_s)
+        return True
+
+    @property
+    def due_at_s(self) -> float | None:
+        """When the oldest one has been outside for too long; None: there is none."""
+        return next((since_s + BRIDGE_JOIN_TIMEOUT_S for since_s in self._since_s.values()), None)
+
+    def take_overdue(self, now_s: float) -> bool:
+        """Return whether any has been outside for too long, and forget those."""
+        count = len(self._since_s)
+        self._since_s = {
+            index: at for index, at in self._since_s.items() if at + BRIDGE_JOIN_TIMEOUT_S > now_s
+        }
+        return len(self._since_s) < count

@@ -1,0 +1,183 @@
+"""Updates a manager's etcd certificate files during rotation of etcd's CA.
+
+`dray.access.ca_rotation` describes the files. An etcd server restarts only to stop trusting a
+retired CA, and servers restart one at a time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+
+from dray.access.authority import Authority, authority_ids, key_pem, signer_id, validity_of
+from dray.access.ca_rotation import (
+    CaBundle,
+    EtcdStartRecord,
+    cross_signed_chain,
+    trusted_ids,
+)
+from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.atomic_files import write_file
+from dray.clock import Clock
+from dray.errors import DrayError, InvalidRequest, Unavailable
+from dray.log import Logger
+from dray.names import SchedulerId
+from dray.scheduler.access.certificates import decrypt_ca
+from dray.scheduler.access.core.etcd_ca_rotation import (
+    EtcdTlsState,
+    etcd_ca_ids,
+    is_next_to_restart,
+)
+from dray.scheduler.api.core.sealing import Sealer
+from dray.scheduler.store.core.records import AuthorityRecord
+from dray.scheduler.store.interface import Store
+from dray.scheduler.store.mirror import Mirror
+from dray.scheduler.store.registration import update_scheduler_record
+from dray.tls import Tls, TlsFiles
+
+__all__ = ["EtcdCertificateSync", "stop_etcd"]
+
+_POLL_INTERVAL_S: Final = 1.0
+_IDLE_POLL_INTERVAL_S: Final = 10.0  # while no rotation is in progress
+_RETRY_INTERVAL_S: Final = 30.0  # after a failure to write the files
+
+
+class EtcdCertificateSync:
+    """Keeps one manager's etcd certificate files in sync with the store."""
+
+    def __init__(
+        self,
+        files: TlsFiles,
+        scheduler_id: SchedulerId,
+        sealer: Sealer,
+        store: Store,
+        show: Callable[[Tls], Awaitable[None]],
+        all_answer: Callable[[], Awaitable[bool]],
+        log: Logger,
+    ) -> None:
+        """Store the dependencies; `run` does the work.
+
+        Args:
+            files: The TLS files of this host's etcd, also the scheduler's client certificate.
+            scheduler_id: This scheduler.
+            sealer: Decrypts the CA's key.
+            store: Holds the scheduler records.
+            show: Switches the scheduler's etcd clients to new certificates.
+            all_answer: Returns whether all etcd servers respond.
+            log: Logs file changes and etcd restarts.
+        """
+        self._files = files
+        self._scheduler_id = scheduler_id
+        self._sealer = sealer
+        self._store = store
+        self._set_client_tls = show
+        self._all_servers_respond = all_answer
+        self._log = log
+        self._terminated_pid = 0  # the etcd process that was sent SIGTERM
+
+    async def run(self, mirror: Mirror, clock: Clock) -> None:
+        """Follow the store until cancelled."""
+        while True:
+            seen, wait_max_s = mirror.revision, _POLL_INTERVAL_S
+            try:
+                if await self._sync(mirror, clock.unix_s()):
+                    wait_max_s = _IDLE_POLL_INTERVAL_S
+            except Unavailable:
+                pass  # the store is being listed, or does not answer
+            except (DrayError, OSError) as error:
+                self._log.warning("etcd's new authority is not in use", error=str(error))
+                await clock.sleep(_RETRY_INTERVAL_S)
+            await mirror.rest(seen, clock, _POLL_INTERVAL_S, wait_max_s)
+
+    async def _sync(self, mirror: Mirror, now_unix_s: float) -> bool:
+        """Take the next rotation step; return whether the files and etcd match the store."""
+        record = mirror.snapshot.authority
+        if record is None or not record.store:
+            return True
+        wanted = etcd_ca_ids(record)
+        if await asyncio.to_thread(self._read_trusted_ids) != wanted:
+            await asyncio.to_thread(self._write, record, now_unix_s)
+            await self._set_client_tls(await asyncio.to_thread(self._files.read))
+            self._log.info("certificates of etcd written", authority=wanted[0])
+        started = await asyncio.to_thread(EtcdStartRecord.read, self._files.ca)
+        if started is None:  # an older release started etcd: it cannot take part
+            return True
+        signer = signer_id(await asyncio.to_thread(self._files.cert.read_bytes))
+        held = EtcdTlsState(signer, started.trusted)
+        await update_scheduler_record(self._store, mirror, self._scheduler_id, held.told)
+        if (signer, *started.trusted) == (wanted[0], *wanted):
+            return True
+        if started.pid == self._terminated_pid or not is_next_to_restart(
+            mirror.snapshot, self._scheduler_id
+        ):
+            return False
+        if await self._all_servers_respond():
+            self._terminated_pid = started.pid
+            await asyncio.to_thread(_end_etcd, started.pid)
+            self._log.info("etcd starts again without its old authority", pid=started.pid)
+        return False
+
+    def _read_trusted_ids(self) -> tuple[str, ...]:
+        return trusted_ids(self._files.ca.read_bytes())
+
+    def _write(self, record: AuthorityRecord, now_unix_s: float) -> None:
+        """Write the files; the CA bundle goes last, because it marks the update as complete."""
+        authorities = [decrypt_ca(key, self._sealer) for key in record.store]
+        lineage = CaBundle.of(authorities, now_unix_s)
+        old = self._files.cert.read_bytes()
+        # Servers that have not restarted yet trust only an older CA, so they need its
+        # cross-signature.
+        if signer_id(old) != etcd_ca_ids(record)[0]:
+            certificate = _reissue(old, lineage.authority, now_unix_s)
+            known, last = lineage.endorsements, self._last_authority()
+            if last is not None and authority_ids(last.pem)[0] not in etcd_ca_ids(record):
+                # This manager was down during the rotation.
+                known += last.endorse(authorities[-1].key.public_key(), now_unix_s)
+            chain = cross_signed_chain(lineage.authority, known + old)
+            write_file(self._files.cert, certificate + chain)
+        write_file(self._files.ca.with_suffix(".key"), key_pem(lineage.authority.key))
+        write_file(self._files.ca, lineage.pem)
+
+    def _last_authority(self) -> Authority | None:
+        """Return the CA in the local files; None if an earlier attempt left them half written."""
+        try:
+            pem, key = self._files.ca.read_bytes(), self._files.ca.with_suffix(".key").read_bytes()
+            return Authority.from_pem(pem, key)
+        except (FileNotFoundError, InvalidRequest):
+            return None
+
+
+def _reissue(certificate: bytes, authority: Authority, now_unix_s: float) -> bytes:
+    """Reissue a server certificate from another CA, with the same key and names."""
+    parsed = x509.load_pem_x509_certificate(certificate)
+    names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    addresses = [str(ip) for ip in names.get_values_for_type(x509.IPAddress)]
+    hosts = [name for name in names.get_values_for_type(x509.DNSName) if name != SERVER_NAME]
+    key = parsed.public_key()
+    return authority.certify(
+        key,  # type: ignore[arg-type]  # all keys of dray's are of one kind
+        Identity(IdentityKind.SCHEDULER, addresses[0]),
+        now_unix_s,
+        valid_s=validity_of(certificate).length_s,
+        hosts=(*addresses, *hosts),
+    )
+
+
+def stop_etcd(files: TlsFiles) -> None:
+    """Stop the etcd that uses these files, if it is known to run. Does blocking disk I/O."""
+    if (started := EtcdStartRecord.read(files.ca)) is not None:
+        _end_etcd(started.pid)
+
+
+def _end_etcd(pid: int) -> None:
+    """Send SIGTERM to the local etcd; its supervisor restarts it."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        if Path(f"/proc/{pid}/comm").read_text().strip() == "etcd":
+            os.kill(pid, signal.SIGTERM)

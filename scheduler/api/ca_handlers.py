@@ -1,0 +1,85 @@
+"""Handles the RPCs that show and rotate the cluster's certificate authorities (CAs)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from dray.access.authority import Authority
+from dray.access.identity import Identity
+from dray.api.v1 import cluster_pb2
+from dray.names import NodeId
+from dray.scheduler.access.certificates import encrypt_ca
+from dray.scheduler.access.core.ca_rotation import describe_cas, find_old_ca_dependents
+from dray.scheduler.access.core.etcd_ca_rotation import managers_on_old_ca
+from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.api.writes.core.cluster import ca_rotation
+from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.scheduler.api.writes.handlers import WriteHandlers
+from dray.scheduler.planning.reconcile import NodeObservation
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import GetAuthorityResponse
+
+__all__ = ["CaHandlers"]
+
+
+class CaHandlers:
+    """One scheduler's handlers of the CA RPCs."""
+
+    def __init__(
+        self, environment: ApiEnvironment, states: StateProvider, writes: WriteHandlers
+    ) -> None:
+        """Store the dependencies; all changes go through `writes`."""
+        self._environment = environment
+        self._states = states
+        self._writes = writes
+
+    async def get(self, _: cluster_pb2.GetAuthorityRequest) -> HandlerResult:
+        """Return the trusted CAs, and the nodes, users and tokens that depend on an old one."""
+        self._environment.issuer()
+        state = self._states.current()
+        record = state.snapshot.authority
+        assert record is not None, "certificates without an authority"
+        dependents = find_old_ca_dependents(state.snapshot, self._observed(), state.now_unix_s)
+        reply = GetAuthorityResponse(
+            authorities=describe_cas(record, state.now_unix_s),
+            nodes=dependents.nodes,
+            users=dependents.users,
+            tokens=dependents.tokens,
+            managers=managers_on_old_ca(state.snapshot),
+        )
+        return HandlerResult(reply, state)
+
+    async def replace(self, request: cluster_pb2.ReplaceAuthorityRequest) -> HandlerResult:
+        """Start a rotation: create a new cluster CA and a new etcd CA."""
+        self._environment.issuer()
+        now_unix_s = self._environment.clock.unix_s()
+        cluster_ca, etcd_ca = (
+            encrypt_ca(Authority.new(now_unix_s), self._environment.sealer, now_unix_s)
+            for _ in range(2)
+        )
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return ca_rotation.replace(snapshot, cluster_ca, etcd_ca, call)
+
+        return await self._writes.carry_out(request, draft)
+
+    async def retire(self, request: cluster_pb2.RetireAuthoritiesRequest) -> HandlerResult:
+        """Stop trusting all CAs except the signing one."""
+        self._environment.issuer()
+        observed = self._observed()
+        caller = Identity.parse(request.header.caller)
+        name = caller.name if caller else ""
+        members = (await self._environment.store_status()).members
+        unhealthy = tuple(member.address for member in members if not member.healthy)
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return ca_rotation.retire(
+                snapshot, observed, call, caller=name, away=unhealthy, force=request.force
+            )
+
+        return await self._writes.carry_out(request, draft)
+
+    def _observed(self) -> Mapping[NodeId, NodeObservation]:
+        """Return the leader's view of nodes; these RPCs are always served by the leader."""
+        memory = self._states.current().memory
+        return memory.observed.nodes if memory else {}

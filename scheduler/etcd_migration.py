@@ -1,0 +1,373 @@
+"""Migrates a cluster from external etcd to managed etcd, giving it a CA (`dray secure`).
+
+    notify nodes ─▶ close the old store ─▶ copy, encrypting secrets ─▶ bootstrap CA and first user
+
+A scheduler exits when the cluster record is missing, so nothing writes to the old etcd during the
+copy. Any failure before the last step restores that record, and the cluster continues unchanged.
+Nodes need no scheduler meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import secrets
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from dray.access.authority import Authority
+from dray.access.token import Token, token_id_of
+from dray.addresses import HostPort
+from dray.clock import Clock, SystemClock
+from dray.errors import DrayError, FailedPrecondition
+from dray.model import Assignment, ClusterRecord, Epoch, StoreRevision
+from dray.scheduler.api.core.sealing import NO_SEALER, Sealer, read_keys
+from dray.scheduler.bootstrap import (
+    BootstrappedCluster,
+    BootstrapRecords,
+    read_bootstrapped_cluster,
+    write_bootstrap_records,
+)
+from dray.scheduler.settings import SchedulerSettings
+from dray.scheduler.store.core.codec import decode_as, encode
+from dray.scheduler.store.core.keys import (
+    CLUSTER,
+    KEYRING,
+    LEADER,
+    MOVED,
+    MOVING,
+    ROOT,
+    Kind,
+    parse_key,
+    prefix_of,
+)
+from dray.scheduler.store.core.records import (
+    ContentRecord,
+    IngressKey,
+    KeyringRecord,
+    MoveRecord,
+    SchedulerRecord,
+    StagedRecord,
+    StagedWrite,
+    TokenRecord,
+)
+from dray.scheduler.store.etcd import EtcdStore, Login
+from dray.scheduler.store.interface import (
+    TXN_BYTES_MAX,
+    TXN_KEYS_MAX,
+    Committed,
+    Compare,
+    CompareField,
+    Delete,
+    Item,
+    Operation,
+    Put,
+    Store,
+    Txn,
+)
+from dray.tls import Tls, TlsFiles, read_authority
+from dray.views import JoinToken, TokenKind
+
+__all__ = ["Stores", "Target", "close", "copy", "migrate_between_stores", "move", "reopen"]
+
+TOKEN_TTL_S: Final = 3_600.0  # long enough for a node that is rebooting
+ANNOUNCE_TIMEOUT_S: Final = 60.0  # after an interrupted attempt, schedulers must start first
+SCHEDULER_EXIT_TIMEOUT_S: Final = 30.0  # long enough for a killed scheduler's lease to expire
+POLL_INTERVAL_S: Final = 0.1
+_OVERHEAD_BYTES: Final = 1_024  # of a write beside its value
+# These records belong to running schedulers or to the replaced secrets keys, or are recreated.
+_SKIPPED_KINDS: Final = frozenset(
+    {
+        Kind.CLUSTER,
+        Kind.KEYRING,
+        Kind.LEADER,
+        Kind.SCHEDULER,
+        Kind.REQUEST,
+        Kind.SEALING,
+        Kind.MOVING,
+    }
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """The destination of a migration.
+
+    Attributes:
+        store: Address of the new etcd.
+        tls: Client TLS configuration for it.
+        scheduler: Address of the new scheduler.
+        secrets_key: Encrypts secrets and the private keys of the CAs.
+        store_authority: The CA for the new etcd's members.
+        admin: Name of the first user.
+    """
+
+    store: HostPort
+    tls: Tls
+    scheduler: HostPort
+    secrets_key: bytes
+    store_authority: Authority
+    admin: str
+
+
+async def move(settings: SchedulerSettings, target: Target) -> BootstrappedCluster:
+    """Migrate a scheduler's cluster, completing an interrupted earlier attempt if there is one.
+
+    Raises:
+        FailedPrecondition: There is no cluster, or its schedulers are an older release.
+        DrayError: Those of both stores.
+    """
+    sealer = Sealer(target.secrets_key, secrets.token_bytes)
+    clock = SystemClock()
+    new = EtcdStore([target.store], target.tls)
+    try:
+        if (await new.get(CLUSTER)).item is not None:
+            return await read_bootstrapped_cluster(new, sealer)
+        opener = NO_SEALER
+        if settings.secrets_key is not None:  # read early: a systemd credential goes with its unit
+            opener = Sealer(await asyncio.to_thread(read_keys, settings.secrets_key))
+        old = _open_old_store(settings)
+        try:
+            return await migrate_between_stores(Stores(old, opener, new, sealer), target, clock)
+        finally:
+            await old.close()
+    finally:
+        await new.close()
+
+
+def _open_old_store(settings: SchedulerSettings) -> EtcdStore:
+    tls = None
+    if settings.etcd_ca is not None:
+        tls = read_authority(settings.etcd_ca)
+        if settings.etcd_cert is not None and settings.etcd_key is not None:
+            tls = TlsFiles(settings.etcd_cert, settings.etcd_key, settings.etcd_ca).read()
+    password = settings.etcd_password.get_secret_value()
+    login = Login(settings.etcd_user, password) if settings.etcd_user else None
+    addresses = [url.address for url in settings.etcd]
+    return EtcdStore(addresses, tls, insecure=settings.insecure, login=login)
+
+
+@dataclass(frozen=True, slots=True)
+class Stores:
+    """The old and new stores, with the keys that decrypt and encrypt their secrets."""
+
+    old: Store
+    opener: Sealer
+    new: Store
+    sealer: Sealer
+
+
+async def migrate_between_stores(
+    stores: Stores, target: Target, clock: Clock
+) -> BootstrappedCluster:
+    """Migrate a cluster between two stores, replacing the contents of the new one.
+
+    Raises:
+        DrayError: The cluster continues in the old store, unless the message says otherwise.
+    """
+    now_unix_s = clock.unix_s()
+    authority = Authority.new(now_unix_s)
+    worker, manager = (Token.new(authority.key.public_key()) for _ in range(2))
+    await reopen(stores.old)  # undo an interrupted attempt
+    await _announce(stores.old, MoveRecord(str(target.scheduler), worker.text, manager.text), clock)
+    try:
+        await close(stores.old, clock)
+        cluster, keyring = await copy(stores)
+        tokens = (
+            _token_record(worker, TokenKind.WORKER, target.admin, now_unix_s),
+            _token_record(manager, TokenKind.MANAGER, target.admin, now_unix_s),
+        )
+        beginning = BootstrapRecords(
+            cluster, keyring, authority, target.store_authority, target.admin, tokens
+        )
+        return await write_bootstrap_records(stores.new, stores.sealer, beginning, now_unix_s)
+    except BaseException:
+        await asyncio.shield(_roll_back(stores))
+        raise
+
+
+def _token_record(token: Token, kind: TokenKind, admin: str, now_unix_s: float) -> TokenRecord:
+    token_ca = token.own_authority(now_unix_s)
+    join_token = JoinToken(
+        token_id_of(token_ca.key.public_key()),
+        kind,
+        created_unix_s=now_unix_s,
+        expires_unix_s=now_unix_s + TOKEN_TTL_S,
+        created_by=admin,
+    )
+    return TokenRecord(join_token, token_ca.pem)
+
+
+async def _announce(store: Store, record: MoveRecord, clock: Clock) -> None:
+    """Have the leader send the new address and join tokens to all nodes, and wait for it.
+
+    Raises:
+        FailedPrecondition: No leader does. Nothing has changed.
+    """
+    await store.commit(Txn((), (Put(MOVING, encode(record)),)))
+    began_s = clock.monotonic_s()
+    while (await store.get(MOVING)).item is not None:
+        if clock.monotonic_s() - began_s > ANNOUNCE_TIMEOUT_S:
+            await store.commit(Txn((), (Delete(MOVING),)))
+            raise FailedPrecondition(
+                "the nodes cannot be informed: no scheduler leads, or it is an older release",
+                hint="upgrade dray on all machines, and see `dray status`",
+            )
+        await clock.sleep(POLL_INTERVAL_S)
+
+
+async def _roll_back(stores: Stores) -> None:
+    """Make the old store the cluster's only store again."""
+    try:
+        await stores.new.commit(Txn((), (Delete(CLUSTER),)))
+        await reopen(stores.old)
+    except DrayError as error:
+        raise FailedPrecondition(
+            f"the cluster is in neither etcd now, and no scheduler runs: {error.message}",
+            hint="containers keep running; run the command again once both can be reached",
+        ) from error
+
+
+async def close(store: Store, clock: Clock) -> None:
+    """Remove the cluster record, and wait until all schedulers have exited.
+
+    Raises:
+        FailedPrecondition: There is no cluster, or a scheduler goes on: then the record is back.
+        DrayError: Those of the store.
+    """
+    item = (await store.get(CLUSTER)).item
+    if item is None:
+        if (await store.get(MOVED)).item is None:
+            raise FailedPrecondition("there is no cluster in the scheduler's etcd")
+        return  # by an earlier try
+    compare = Compare(CLUSTER, CompareField.MOD_REVISION, item.mod_revision)
+    writes = (Put(MOVED, item.value), Delete(CLUSTER), Delete(LEADER))
+    outcome = await store.commit(Txn((compare,), writes))
+    if not isinstance(outcome, Committed):
+        raise FailedPrecondition("the cluster was changed at the same time", hint="run it again")
+    began_s = clock.monotonic_s()
+    while running := await _running_schedulers(store, outcome.revision):
+        if clock.monotonic_s() - began_s > SCHEDULER_EXIT_TIMEOUT_S:
+            await reopen(store)
+            raise FailedPrecondition(
+                f"the scheduler at {running[0]} does not stop: it is an older release",
+                hint="upgrade dray on all machines first",
+            )
+        await clock.sleep(POLL_INTERVAL_S)
+
+
+async def _running_schedulers(store: Store, closed: StoreRevision) -> list[str]:
+    """Return the addresses of the schedulers that have run since before the cluster was closed.
+
+    Those that were started again since then have read nothing, and so write nothing.
+    """
+    listing = await store.list(prefix_of(Kind.SCHEDULER))
+    return [
+        decode_as(item, SchedulerRecord).address
+        for item in listing.items
+        if item.create_revision < closed
+    ]
+
+
+async def reopen(store: Store) -> None:
+    """Restore the cluster record if `close` removed it, so that schedulers can start again.
+
+    Raises:
+        DrayError: Those of the store.
+    """
+    item = (await store.get(MOVED)).item
+    if item is not None:
+        absent = Compare(CLUSTER, CompareField.CREATE_REVISION, StoreRevision(0))
+        await store.commit(Txn((absent,), (Put(CLUSTER, item.value), Delete(MOVED))))
+
+
+async def copy(stores: Stores) -> tuple[ClusterRecord, KeyringRecord]:
+    """Copy everything except the cluster record and the keyring; return those two.
+
+    The cluster's generation is raised, since the new store counts revisions anew: nodes follow its
+    leader whatever they have seen.
+
+    Raises:
+        FailedPrecondition: The old store holds no closed cluster.
+        DrayError: Those of both stores.
+    """
+    old, new = stores.old, stores.new
+    leftovers = (await new.list(ROOT)).items  # by an earlier try
+    await _commit_in_batches(new, (Delete(item.key) for item in leftovers))
+    listing = await old.list(ROOT)
+    items = {item.key: item for item in listing.items}
+    if MOVED not in items or KEYRING not in items:
+        raise FailedPrecondition("there is no cluster in the scheduler's etcd")
+    cluster = decode_as(items[MOVED], ClusterRecord)
+    keyring = decode_as(items[KEYRING], KeyringRecord)
+    generation = cluster.generation + 1
+    await _commit_in_batches(
+        new,
+        (
+            Put(item.key, _convert_value(item, stores, generation))
+            for item in listing.items
+            if item.key != MOVED and not _is_skipped(item.key)
+        ),
+    )
+    return dataclasses.replace(cluster, generation=generation), keyring
+
+
+def _is_skipped(key: str) -> bool:
+    parsed = parse_key(key)
+    return parsed is not None and parsed.kind in _SKIPPED_KINDS
+
+
+def _convert_value(item: Item, stores: Stores, generation: int) -> bytes:
+    """Convert a value for the new store; an unreadable value is copied unchanged.
+
+    Secrets are re-encrypted. Assignments get the new generation, because revisions restart in the
+    new store and a node rejects a revision lower than one that it has seen.
+    """
+    parsed = parse_key(item.key)
+    kind = None if parsed is None else parsed.kind
+    try:
+        if kind is Kind.CONTENT:
+            content = stores.opener.open(decode_as(item, ContentRecord))
+            return encode(stores.sealer.seal(content))
+        if kind is Kind.INGRESS_KEY:
+            key = stores.opener.open_key(decode_as(item, IngressKey))
+            return encode(stores.sealer.seal_key(key))
+        if kind is Kind.ASSIGNMENT:
+            assignment = decode_as(item, Assignment)
+            return encode(dataclasses.replace(assignment, epoch=Epoch(generation, 0)))
+        if kind is Kind.STAGED:
+            writes = tuple(
+                _convert_staged_write(write, item, stores, generation)
+                for write in decode_as(item, StagedRecord).writes
+            )
+            return encode(StagedRecord(writes))
+    except DrayError:
+        pass
+    return item.value
+
+
+def _convert_staged_write(
+    write: StagedWrite, item: Item, stores: Stores, generation: int
+) -> StagedWrite:
+    if write.value is None:
+        return write
+    as_item = dataclasses.replace(item, key=write.key, value=write.value)
+    return dataclasses.replace(write, value=_convert_value(as_item, stores, generation))
+
+
+async def _commit_in_batches(store: Store, operations: Iterable[Operation]) -> None:
+    """Commit operations in as few transactions as etcd's limits allow."""
+    batch: list[Operation] = []
+    size_bytes = 0
+    for operation in operations:
+        operation_bytes = _OVERHEAD_BYTES + (
+            len(operation.value) if isinstance(operation, Put) else 0
+        )
+        if batch and (len(batch) == TXN_KEYS_MAX or size_bytes + operation_bytes > TXN_BYTES_MAX):
+            await store.commit(Txn((), tuple(batch)))
+            batch, size_bytes = [], 0
+        batch.append(operation)
+        size_bytes += operation_bytes
+    if batch:
+        await store.commit(Txn((), tuple(batch)))

@@ -1,0 +1,39 @@
+"""Probes the proxies with an HTTP-01 challenge, to check that they serve a host name."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Sequence
+from typing import Final
+
+__all__ = ["CHALLENGE_PATH", "find_unready_proxies"]
+
+CHALLENGE_PATH: Final = "/.well-known/acme-challenge/"
+_PROBE_CHALLENGE: Final = "dray"  # proxies respond to any token
+_TIMEOUT_S: Final = 2.0
+_RESPONSE_BYTES_MAX: Final = 4_096
+
+
+async def find_unready_proxies(addresses: Sequence[str], host: str, thumbprint: str) -> list[str]:
+    """Return the addresses that do not serve the correct challenge response on port 80."""
+    responses = await asyncio.gather(*(_fetch_challenge(address, host) for address in addresses))
+    expected = f"{_PROBE_CHALLENGE}.{thumbprint}".encode()
+    pairs = zip(addresses, responses, strict=True)
+    return [address for address, answer in pairs if not answer.endswith(expected)]
+
+
+async def _fetch_challenge(address: str, host: str) -> bytes:
+    """Return a proxy's raw response, including headers; empty on error or timeout."""
+    with contextlib.suppress(OSError, TimeoutError):
+        async with asyncio.timeout(_TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(address, 80)
+            try:
+                writer.write(
+                    f"GET {CHALLENGE_PATH}{_PROBE_CHALLENGE} HTTP/1.0\r\n"
+                    f"Host: {host}\r\n\r\n".encode()
+                )
+                return await reader.read(_RESPONSE_BYTES_MAX)
+            finally:
+                writer.close()
+    return b""

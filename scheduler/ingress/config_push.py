@@ -1,0 +1,140 @@
+"""Pushes routes and certificates to each ingress proxy over its node's stream."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from dray.clock import Clock, sleep_in_step
+from dray.errors import DrayError, FailedPrecondition
+from dray.ingress import PROXY, logs_requests
+from dray.log import Logger
+from dray.names import NodeId
+from dray.node_messages import IngressConfig
+from dray.scheduler.api.core.sealing import Sealer
+from dray.scheduler.ingress.core.routes import (
+    certificates_that_fit,
+    ingress_targets,
+    required_certificates,
+)
+from dray.scheduler.ingress.pem import private_key, thumbprint
+from dray.scheduler.nodes.streams import NodeStreams
+from dray.scheduler.planning.reconcile import TaskIndex
+from dray.scheduler.store.core.records import IngressKey
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.mirror import Mirror
+
+__all__ = ["proxy_nodes", "push_proxy_configs"]
+
+POLL_INTERVAL_S: Final = 0.25
+_EMPTY_CONFIG: Final = IngressConfig()
+
+
+def proxy_nodes(tasks: TaskIndex | None) -> frozenset[NodeId]:
+    """Return the nodes that are assigned a proxy task."""
+    proxy_tasks = tasks.service_logs(PROXY) if tasks is not None else ()
+    return frozenset(placed.node_id for placed in proxy_tasks if not placed.task.stop)
+
+
+async def push_proxy_configs(
+    mirror: Mirror,
+    streams: NodeStreams,
+    tasks: Callable[[], TaskIndex | None],
+    sealer: Sealer,
+    clock: Clock,
+    log: Logger,
+) -> None:
+    """Send routes and certificates to the proxies whenever they change, until cancelled.
+
+    Args:
+        mirror: The in-memory copy of the store.
+        streams: The streams to the nodes.
+        tasks: Returns the assigned tasks.
+        sealer: Decrypts the certificates' keys.
+        clock: Times the polls.
+        log: Logs keys that cannot be decrypted.
+    """
+    seen: Snapshot | None = None
+    config, last_error = _EMPTY_CONFIG, ""
+    last_version: tuple[int, int] | None = None
+    last_tasks: TaskIndex | None = None
+    while True:
+        await sleep_in_step(clock, POLL_INTERVAL_S)
+        try:
+            snapshot, assigned = mirror.snapshot, tasks()
+            if assigned is None:  # a new leader has not planned yet, and knows of no proxy
+                continue
+            version = (snapshot.revision, streams.opened_count)
+            if version == last_version and assigned is last_tasks:
+                continue
+            nodes = proxy_nodes(assigned)
+            has_project = PROXY.project in snapshot.projects  # its tasks may outlive it
+            if (
+                nodes
+                and has_project
+                and (seen is None or not _has_same_ingress_inputs(seen, snapshot))
+            ):
+                config = _build_config(snapshot, sealer, log)
+                seen = snapshot
+            for node_id in streams.connected():
+                streams.tell_proxy(node_id, config if node_id in nodes else _EMPTY_CONFIG)
+            last_version, last_tasks = version, assigned
+        except DrayError as error:  # the mirror is resyncing, or a key is missing
+            if str(error) != last_error:
+                last_error = str(error)
+                log.warning("cannot send changes to the proxies", error=last_error)
+
+
+def _has_same_ingress_inputs(one: Snapshot, other: Snapshot) -> bool:
+    """Return whether the ingress inputs are unchanged; snapshots share unchanged mappings."""
+    return (
+        one.services is other.services
+        and one.ingress_keys is other.ingress_keys
+        and one.projects is other.projects
+    )
+
+
+def _build_config(snapshot: Snapshot, sealer: Sealer, log: Logger) -> IngressConfig:
+    """Build the configuration that all proxies get.
+
+    Raises:
+        FailedPrecondition: This scheduler can open none of the keys.
+    """
+    names = (IngressKey.ACCOUNT, *required_certificates(snapshot))
+    stored = (snapshot.ingress_keys.get(name) for name in names)
+    keys = _decrypt_keys([key for key in stored if key is not None and key.public], sealer, log)
+    account = keys.pop(IngressKey.ACCOUNT, None)
+    routes, certificates = ingress_targets(snapshot), certificates_that_fit(keys.values())
+    routes_lost = sum(len(service.spec.dray.ingress) for service in snapshot.services.values())
+    routes_lost -= len(routes)
+    if routes_lost or len(certificates) < len(keys):
+        lost = {"routes": routes_lost, "certificates": len(keys) - len(certificates)}
+        log.warning("proxies cannot take all; the largest are left out", **lost)
+    return IngressConfig(
+        routes,
+        certificates,
+        "" if account is None else thumbprint(private_key(account.private_key)),
+        is_served=True,
+        has_access_log=logs_requests(snapshot.projects[PROXY.project].spec),
+    )
+
+
+def _decrypt_keys(keys: list[IngressKey], sealer: Sealer, log: Logger) -> dict[str, IngressKey]:
+    """Return the decrypted keys by name, skipping damaged ones.
+
+    Raises:
+        FailedPrecondition: None can be decrypted. This scheduler then has the wrong secrets key,
+            and the proxies should keep their current certificates.
+    """
+    decrypted: dict[str, IngressKey] = {}
+    damaged: list[FailedPrecondition] = []
+    for key in keys:
+        try:
+            decrypted[key.name] = sealer.open_key(key)
+        except FailedPrecondition as error:
+            damaged.append(error)
+    if damaged and not decrypted:
+        raise damaged[0]
+    for failure in damaged:
+        log.warning("a certificate is left out", error=str(failure))
+    return decrypted

@@ -1,0 +1,165 @@
+"""Derives the ingress routes, and the certificates that they need, from the stored services.
+
+A certificate has one of three sources: the ACME CA named in `dray ingress enable`, for public
+names; the cluster's local CA, for other names; or a project secret.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from itertools import chain
+from typing import Final, TypeVar
+
+from dray.ingress import PROXY, Acme, acme_of, is_public
+from dray.model import ContentKind, ContentRef, IngressRoute, IngressScheme, ServiceKey
+from dray.node_messages import IngressCertificate, IngressTarget
+from dray.scheduler.store.core.records import IngressKey
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import RouteStatus
+
+__all__ = [
+    "CERTIFICATES_BYTES_MAX",
+    "LOCAL_ISSUER",
+    "TARGETS_BYTES_MAX",
+    "TARGETS_MAX",
+    "RequiredCertificate",
+    "acme_issuer",
+    "acme_settings",
+    "certificates_that_fit",
+    "ingress_targets",
+    "required_certificates",
+    "route_statuses",
+    "target_size_bytes",
+]
+
+_T = TypeVar("_T")
+
+LOCAL_ISSUER: Final = "local"
+"""The issuer for non-public names: the cluster's local CA."""
+CERTIFICATES_BYTES_MAX: Final = 2_700_000  # of one message, whose limit is 4 MiB: about 1,000
+TARGETS_BYTES_MAX: Final = 1_400_000  # of the same message: 10,000 usual routes
+TARGETS_MAX: Final = 10_000  # items of one list on the wire
+_DIGEST_DIGITS: Final = 12
+
+
+@dataclass(frozen=True, slots=True)
+class RequiredCertificate:
+    """A certificate that a route needs.
+
+    Attributes:
+        host: The host name.
+        issuer: The issuer, in the format of `IngressKey.issuer`.
+        project: The project whose secret should hold it; empty: it does not come from a secret.
+        secret: That secret; None: it is missing, or not used.
+    """
+
+    host: str
+    issuer: str
+    project: str = ""
+    secret: ContentRef | None = None
+
+
+def acme_settings(snapshot: Snapshot) -> Acme | None:
+    """Return the ACME settings; None if ingress is not enabled."""
+    record = snapshot.projects.get(PROXY.project)
+    return None if record is None or record.is_removing else acme_of(record.spec)
+
+
+def acme_issuer(acme: Acme) -> str:
+    """Return the issuer string that is stored with certificates from an ACME CA."""
+    return f"acme {acme.url}"
+
+
+def _routes(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, IngressRoute]]:
+    for key in sorted(key for key, record in snapshot.services.items() if record.spec.dray.ingress):
+        for route in snapshot.services[key].spec.dray.ingress:
+            yield key, route
+
+
+def ingress_targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
+    """Return the routes of all services with their virtual IPs, as many as fit in one message."""
+    all_targets = [
+        IngressTarget(key, snapshot.services[key].vip, route) for key, route in _routes(snapshot)
+    ]
+    return _take_while_fits(all_targets, target_size_bytes, TARGETS_BYTES_MAX)[:TARGETS_MAX]
+
+
+def target_size_bytes(target: IngressTarget) -> int:
+    """Return an upper bound on a route's encoded size; all of its strings are ASCII."""
+    service, route = target.service, target.route
+    pairs = chain.from_iterable((*route.users, *route.headers))
+    texts = (service.project, service.service, target.vip, route.path, route.certificate)
+    return 40 + sum(5 + len(text) for text in (*texts, *route.hosts, *pairs))
+
+
+def required_certificates(snapshot: Snapshot) -> dict[str, RequiredCertificate]:
+    """Return the certificates that routes need, by host name; none without proxies."""
+    acme = acme_settings(snapshot)
+    if acme is None:
+        return {}
+    by_host: dict[str, RequiredCertificate] = {}
+    for key, route in _routes(snapshot):
+        if route.scheme is not IngressScheme.HTTPS:
+            continue
+        for host in route.hosts:
+            if route.certificate:  # a name's own certificate counts for all of its routes
+                by_host[host] = _from_secret(snapshot, key.project, host, route.certificate)
+            elif host not in by_host:
+                by_host[host] = RequiredCertificate(
+                    host, acme_issuer(acme) if is_public(host) else LOCAL_ISSUER
+                )
+    return by_host
+
+
+def route_statuses(snapshot: Snapshot) -> tuple[RouteStatus, ...]:
+    """Return the status of all routes and their certificates, as the API reports it."""
+    required, keys, statuses = required_certificates(snapshot), snapshot.ingress_keys, []
+    for service, route in _routes(snapshot):
+        failed = (name for name in route.hosts if name in keys and keys[name].problem)
+        host = next(failed, route.host)  # each redirecting host has its own certificate
+        needed = required.get(host) if route.scheme is IngressScheme.HTTPS else None
+        key = keys.get(host) if needed else None
+        if needed is None or key is None:
+            statuses.append(RouteStatus(service, route, needed.issuer if needed else ""))
+        else:
+            statuses.append(RouteStatus(service, route, key.issuer, key.ends_unix_s, key.problem))
+    return tuple(statuses[:TARGETS_MAX])
+
+
+def _from_secret(snapshot: Snapshot, project: str, host: str, name: str) -> RequiredCertificate:
+    record = snapshot.projects.get(project)
+    secret = next(
+        (
+            content
+            for content in (record.contents if record else ())
+            if content.kind is ContentKind.SECRET and content.key == name
+        ),
+        None,
+    )
+    digest = "" if secret is None else secret.digest.hex()[:_DIGEST_DIGITS]
+    issuer = f"secret {project}/{name} {digest}".rstrip()
+    return RequiredCertificate(host, issuer, project, secret)
+
+
+def certificates_that_fit(keys: Iterable[IngressKey]) -> tuple[IngressCertificate, ...]:
+    """Return certificates for proxies, as many as one message holds; keys in the clear."""
+    certificates = [IngressCertificate(key.public, key.private_key) for key in keys]
+    return _take_while_fits(
+        certificates,
+        lambda certificate: len(certificate.chain) + len(certificate.private_key),
+        CERTIFICATES_BYTES_MAX,
+    )
+
+
+def _take_while_fits(
+    items: Iterable[_T], size_bytes: Callable[[_T], int], bytes_max: int
+) -> tuple[_T, ...]:
+    """Return as many items as fit, smallest first, so that a large one cannot crowd out others."""
+    taken: list[_T] = []
+    for item in sorted(items, key=size_bytes):
+        bytes_max -= size_bytes(item)
+        if bytes_max < 0:
+            break
+        taken.append(item)
+    return tuple(taken)

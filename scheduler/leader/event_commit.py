@@ -1,0 +1,40 @@
+"""Commits the writes of the leader's auxiliary loops together with their cluster events."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dray.scheduler.api.core.events import EventDraft, event_puts
+from dray.scheduler.planning.round.transactions import fences_of, operation_batches
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.interface import Compare, Operation, Store
+
+__all__ = ["commit_with_events"]
+
+
+async def commit_with_events(
+    store: Store,
+    snapshot: Snapshot,
+    fence: Compare,
+    now_unix_s: float,
+    operations: Sequence[Operation],
+    drafts: Sequence[EventDraft],
+) -> None:
+    """Commit writes and events in batches; a batch that conflicts is dropped.
+
+    Args:
+        store: The store.
+        snapshot: The state that they were derived from.
+        fence: A comparison that holds while this scheduler leads.
+        now_unix_s: Time of the events.
+        operations: The writes.
+        drafts: The events.
+    """
+    events = event_puts(
+        snapshot.events,
+        drafts,
+        now_unix_s=now_unix_s,
+        events_max=snapshot.cluster.limits.events_max,
+    )
+    for batch in operation_batches((*operations, *events)):
+        await store.commit(batch.txn(fences_of(snapshot, fence), snapshot.mod_revisions))

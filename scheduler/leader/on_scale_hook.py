@@ -1,0 +1,96 @@
+"""Runs the operator's `on_scale` command when the cluster needs more nodes or has idle ones."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import shlex
+from collections.abc import Callable
+from typing import Final
+
+from dray.clock import Clock
+from dray.errors import DrayError
+from dray.log import Logger
+from dray.model import EventKind, EventLevel
+from dray.scheduler.api.core.events import EventDraft
+from dray.scheduler.api.core.interfaces import LeaderState
+from dray.scheduler.commands import run_and_get_error
+from dray.scheduler.leader.event_commit import commit_with_events
+from dray.scheduler.planning.rebalance.node_autoscaling import NodeRecommendation, NodeRecommender
+from dray.scheduler.store.interface import Compare, Store
+from dray.scheduler.store.mirror import Mirror
+
+__all__ = ["OnScaleHook"]
+
+POLL_INTERVAL_S: Final = 5.0
+COMMAND_TIMEOUT_S: Final = 120.0  # per call; calls never overlap
+
+
+class OnScaleHook:
+    """Calls the `on_scale` command during one leader term, one call at a time."""
+
+    def __init__(
+        self,
+        command: str,
+        fence: Compare,
+        *,
+        store: Store,
+        mirror: Mirror,
+        memory: Callable[[], LeaderState | None],
+        clock: Clock,
+        log: Logger,
+    ) -> None:
+        """Store the dependencies; `run` does the work.
+
+        Args:
+            command: The command line, split as by a shell. It reads a recommendation as JSON.
+            fence: A comparison that holds while this scheduler leads.
+            store: Stores the events.
+            mirror: The in-memory copy of the store.
+            memory: Returns the leader's in-memory state; None after the term.
+            clock: The clock.
+            log: Logs each call.
+        """
+        self._argv = shlex.split(command)
+        self._fence = fence
+        self._store = store
+        self._mirror = mirror
+        self._memory = memory
+        self._clock = clock
+        self._log = log
+        self._recommender = NodeRecommender()
+
+    async def run(self) -> None:
+        """Poll for recommendations, and call the command for each, until cancelled."""
+        while True:
+            await self._clock.sleep(POLL_INTERVAL_S)
+            try:
+                await self._check_capacity()
+            except DrayError as error:
+                self._log.warning("cannot check the need for machines", error=str(error))
+
+    async def _check_capacity(self) -> None:
+        memory, now_s = self._memory(), self._clock.monotonic_s()
+        if memory is None:
+            return
+        pending = memory.pending_reasons
+        wish = self._recommender.next(self._mirror.snapshot, memory.observed, pending, now_s)
+        if wish is not None:
+            await self._run_command(wish)
+
+    async def _run_command(self, wish: NodeRecommendation) -> None:
+        """Run the command, and store an event with the recommendation and any error."""
+        payload = json.dumps(dataclasses.asdict(wish)).encode()
+        failure = await run_and_get_error(self._argv, COMMAND_TIMEOUT_S, payload)
+        self._log.info("on_scale was called", wish=wish.wish, error=failure)
+        names = [str(service["service"]) for service in wish.services]
+        names += [str(node["name"]) for node in wish.machines]
+        why = f"{'waiting' if wish.services else 'idle'}: {', '.join(names[:5])}"
+        message = f"{wish.wish} machines wanted ({why})"
+        level = EventLevel.WARNING if failure else EventLevel.INFO
+        message += f"; on_scale failed: {failure}" if failure else ""
+        draft = EventDraft(EventKind.CLUSTER, level, "cluster", message, f"{wish.wish} machines")
+        now_unix_s = self._clock.unix_s()
+        await commit_with_events(
+            self._store, self._mirror.snapshot, self._fence, now_unix_s, (), (draft,)
+        )

@@ -1,0 +1,84 @@
+"""Re-encrypts stored secrets in small batches after the secrets key is rotated."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dray.clock import Clock, sleep_in_step
+from dray.errors import DrayError
+from dray.log import Logger
+from dray.scheduler.access.certificates import reencrypt_cas
+from dray.scheduler.access.core.secrets_keys import (
+    activate_newest_key,
+    first_record,
+    values_with_old_key,
+)
+from dray.scheduler.api.core.sealing import Sealer
+from dray.scheduler.store.core.codec import decode_as, encode
+from dray.scheduler.store.core.keys import AUTHORITY, SEALING, Kind, prefix_of
+from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord, IngressKey
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.interface import Compare, CompareField, Put, Store, Txn
+from dray.scheduler.store.mirror import Mirror
+
+__all__ = ["reencrypt_secrets"]
+
+_POLL_INTERVAL_S: Final = 1.0
+_BATCH_SIZE: Final = 50  # values of up to 500 kB
+
+
+async def reencrypt_secrets(
+    store: Store, mirror: Mirror, sealer: Sealer, fence: Compare, clock: Clock, log: Logger
+) -> None:
+    """Activate a new key once all schedulers have it, then re-encrypt with it, until cancelled.
+
+    Args:
+        store: Holds the values.
+        mirror: Shows which key encrypted each value.
+        sealer: This scheduler's keys.
+        fence: A comparison that holds while this scheduler leads.
+        clock: Times the polls.
+        log: Logs each step.
+    """
+    while True:
+        await sleep_in_step(clock, _POLL_INTERVAL_S)
+        try:
+            await _step(store, mirror.snapshot, sealer, fence, log)
+        except DrayError as error:
+            log.warning("secrets are not sealed again", error=str(error))
+
+
+async def _step(
+    store: Store, snapshot: Snapshot, sealer: Sealer, fence: Compare, log: Logger
+) -> None:
+    """Activate the new key or re-encrypt one batch; the next step retries write conflicts."""
+    record = activate_newest_key(snapshot)
+    if record is not None:
+        revision = snapshot.mod_revisions[SEALING]
+        compare = Compare(SEALING, CompareField.MOD_REVISION, revision)
+        await store.commit(Txn((fence, compare), (Put(SEALING, encode(record)),)))
+        log.info("a new key seals the secrets", number=record.sealing)
+        return
+    record = snapshot.sealing or first_record(sealer)
+    if record.sealing != sealer.number:
+        return  # this scheduler has not loaded the active key yet
+    names = values_with_old_key(snapshot, record)
+    for name in names[:_BATCH_SIZE]:
+        await _reencrypt_value(store, name, sealer, fence)
+    if names:
+        log.info("secrets sealed again", count=min(len(names), _BATCH_SIZE), left=len(names))
+
+
+async def _reencrypt_value(store: Store, name: str, sealer: Sealer, fence: Compare) -> None:
+    """Re-encrypt one value, unless it is changed concurrently."""
+    item = (await store.get(name)).item
+    if item is None:
+        return
+    if name == AUTHORITY:
+        value = encode(reencrypt_cas(decode_as(item, AuthorityRecord), sealer))
+    elif name.startswith(prefix_of(Kind.INGRESS_KEY)):
+        value = encode(sealer.seal_key(sealer.open_key(decode_as(item, IngressKey))))
+    else:
+        value = encode(sealer.seal(sealer.open(decode_as(item, ContentRecord))))
+    compare = Compare(name, CompareField.MOD_REVISION, item.mod_revision)
+    await store.commit(Txn((fence, compare), (Put(name, value),)))

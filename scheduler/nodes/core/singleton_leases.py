@@ -1,0 +1,87 @@
+"""Grants leases to singleton tasks, so that at most one task runs per slot. Pure.
+
+The rules within one leader term:
+
+1. A slot has one lease holder. Another task gets the lease when the holder's node reports that the
+   holder has stopped, or when the lease has certainly expired: `SINGLETON_MARGIN_S` after it was
+   requested. Nodes count from when they sent the request, which is earlier.
+2. Leases granted by earlier leaders are unknown. A task that holds one keeps it, since no other
+   task can have one; any other task waits for `SINGLETON_MARGIN_S` after the election.
+
+The caller must ensure that it responds only while no other leader can exist.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass
+
+from dray.model import SlotKey
+from dray.names import NodeId, TaskId
+from dray.node_messages import Grant, GrantClaim, GrantReply, GrantRequest
+from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_MARGIN_S
+
+__all__ = ["SingletonLeaseTable"]
+
+
+@dataclass(frozen=True, slots=True)
+class _Holder:
+    """The task that holds a slot's lease, until `over_at_s` on the leader's monotonic clock."""
+
+    task_id: TaskId
+    node_id: NodeId
+    over_at_s: float
+
+
+class SingletonLeaseTable:
+    """The singleton leases of one leader term."""
+
+    def __init__(self, started_s: float) -> None:
+        """Begin a term, in which nothing has been granted yet."""
+        self._free_at_s = started_s + SINGLETON_MARGIN_S
+        self._holders: dict[SlotKey, _Holder] = {}
+        self._slots: defaultdict[NodeId, set[SlotKey]] = defaultdict(set)
+
+    def answer(self, node_id: NodeId, request: GrantRequest, asked_at_s: float) -> GrantReply:
+        """Return the response to a node's lease request, and record the leases granted.
+
+        Args:
+            node_id: The node.
+            request: Its request. Those of one node are answered in the order in which it sent them.
+            asked_at_s: When the request was received; never less than before.
+        """
+        if request.is_complete:
+            self._release(node_id, {claim.task_id for claim in request.claims})
+        grants = []
+        for claim in request.claims:
+            wait_s = self._available_at_s(claim) - asked_at_s
+            if wait_s <= 0.0:
+                self._grant(node_id, claim, asked_at_s + SINGLETON_MARGIN_S)
+            grants.append(Grant(claim.task_id, max(0.0, wait_s)))
+        return GrantReply(request.sequence, tuple(grants))
+
+    def _available_at_s(self, claim: GrantClaim) -> float:
+        """Return from when on no other task can run in the slot of a claim."""
+        holder = self._holders.get(claim.slot)
+        if holder is None:
+            return 0.0 if claim.is_held else self._free_at_s
+        return 0.0 if holder.task_id == claim.task_id else holder.over_at_s
+
+    def _grant(self, node_id: NodeId, claim: GrantClaim, over_at_s: float) -> None:
+        before = self._holders.get(claim.slot)
+        if before is not None and before.node_id != node_id:
+            self._forget(before.node_id, claim.slot)
+        self._holders[claim.slot] = _Holder(claim.task_id, node_id, over_at_s)
+        self._slots[node_id].add(claim.slot)
+
+    def _release(self, node_id: NodeId, claimed: set[TaskId]) -> None:
+        """Release the leases of a node's tasks that it no longer claims."""
+        for slot in tuple(self._slots.get(node_id, ())):
+            if self._holders[slot].task_id not in claimed:
+                del self._holders[slot]
+                self._forget(node_id, slot)
+
+    def _forget(self, node_id: NodeId, slot: SlotKey) -> None:
+        self._slots[node_id].discard(slot)
+        if not self._slots[node_id]:
+            del self._slots[node_id]

@@ -1,0 +1,72 @@
+"""Serves nodes' requests for singleton leases, after confirming leadership with etcd.
+
+A leader may have been deposed without knowing it yet. So it checks the store after a request
+arrives, and responds only if its leader key is still there. Then no other leader existed when the
+node sent the request, which is when the node starts counting the lease.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from dray.clock import Clock
+from dray.errors import DrayError
+from dray.names import NodeId
+from dray.node_messages import GrantRequest
+from dray.scheduler.nodes.core.observations import Observations
+from dray.scheduler.nodes.core.singleton_leases import SingletonLeaseTable
+from dray.scheduler.store.interface import Committed, Compare, Store, Txn
+
+if TYPE_CHECKING:
+    from dray.scheduler.nodes.streams import Link
+
+__all__ = ["SingletonLeaseGranter"]
+
+LEADER_CHECK_TIMEOUT_S: Final = 2.0  # a slow store stops no singleton; nodes retry by then
+BATCH_WINDOW_S: Final = 0.05  # requests in this window share one leadership check
+
+
+class SingletonLeaseGranter:
+    """The singleton leases of one leader term, and the pending requests for them."""
+
+    def __init__(self, observations: Observations, started_s: float, clock: Clock) -> None:
+        """Begin a term."""
+        self._observations = observations
+        self._leases = SingletonLeaseTable(started_s)
+        self._clock = clock
+        self._requests: dict[NodeId, tuple[Link, GrantRequest, float]] = {}
+        self._has_requests = asyncio.Event()
+
+    def ask(self, node_id: NodeId, link: Link, request: GrantRequest) -> None:
+        """Queue a node's request, replacing a pending one."""
+        self._requests[node_id] = (link, request, self._clock.monotonic_s())
+        self._has_requests.set()
+
+    async def run(self, store: Store, fence: Compare) -> None:
+        """Answer requests until cancelled.
+
+        Args:
+            store: The store.
+            fence: Holds while this scheduler leads.
+        """
+        while True:
+            await self._has_requests.wait()
+            self._has_requests.clear()
+            requests, self._requests = self._requests, {}
+            if await self._confirm_leadership(store, fence):
+                for node_id, (link, request, at_s) in requests.items():
+                    reply = self._leases.answer(node_id, request, at_s)
+                    if any(not grant.wait_s for grant in reply.grants):
+                        self._observations.granted(node_id, at_s)
+                    link.put(reply)
+            await self._clock.sleep(BATCH_WINDOW_S)
+
+    async def _confirm_leadership(self, store: Store, fence: Compare) -> bool:
+        """Return whether this scheduler certainly led when this was called."""
+        try:
+            async with asyncio.timeout(LEADER_CHECK_TIMEOUT_S):
+                response = await store.commit(Txn((fence,), (), applies_once=True))
+        except (DrayError, TimeoutError):
+            return False
+        return isinstance(response, Committed)

@@ -1,0 +1,216 @@
+"""Plans rebalancing moves that spread replicas and even out the load of nodes.
+
+Replicas come first: one moves from a node that has more than its share of them to a node with at
+least two fewer. Then load: a task moves from the fullest node to the emptiest one that can take it,
+if the load of the fuller of the two drops by at least half of an average task's load. That makes
+the move's share of the benefit at least half of its share of the disruption.
+
+Each phase only lowers its own measure, and the second never raises the first's. So no move undoes
+another, and the plan converges.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from collections.abc import Set as AbstractSet
+from typing import Final
+
+from dray.model import ServiceKey, ServiceSpec
+from dray.scheduler.planning.placement.advice.moves import Move, is_movable, replacement_group
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import ClusterView
+from dray.scheduler.planning.placement.columns.request import TaskGroup
+from dray.scheduler.planning.placement.fill import place_group, replicas_per_node_target
+from dray.scheduler.planning.placement.node import PlacementNode
+from dray.scheduler.planning.placement.placement_state import PlacementState
+
+__all__ = ["BENEFIT_RATIO_MIN", "plan_balancing_moves"]
+
+BENEFIT_RATIO_MIN: Final = 0.5
+"""The minimum ratio of a move's share of the benefit to its share of the disruption."""
+
+SERVICES_TRIED_MAX: Final = 16
+"""Services of one node that are tried, the best first."""
+
+TARGET_BATCH_SIZES: Final = (1, 8, 64)
+"""How many of the emptiest nodes are tried in each attempt, before all nodes are."""
+
+
+def plan_balancing_moves(
+    cluster: ClusterView, budget_moves: int, stays: AbstractSet[ServiceKey]
+) -> tuple[tuple[Move, ...], tuple[float, float]]:
+    """Return the moves, and the highest load of a node before and after them.
+
+    Args:
+        cluster: The cluster; not changed.
+        budget_moves: Limit of the number of moves.
+        stays: Services that are not moved.
+    """
+    balancer = _Balancer(cluster, stays)
+    before = float(balancer.loads().max(initial=0.0))
+    moves: list[Move] = []
+    while len(moves) < budget_moves and (move := balancer.apart() or balancer.lighter()):
+        moves.append(move)
+    return tuple(moves), (before, float(balancer.loads().max(initial=0.0)))
+
+
+class _Balancer:
+    """The nodes' state while moves are chosen. `apart` and `lighter` each make at most one."""
+
+    def __init__(self, view: ClusterView, stays: AbstractSet[ServiceKey]) -> None:
+        self._view = view
+        self._room = PlacementState(view)
+        self._movable = [_movable_tasks(node, stays) for node in view.nodes]
+        self._capacity = view.capacity[:, :2].astype(np.float64)
+        self._capacity[~view.accepts_new] = np.inf  # neither a source nor a target
+        self._used = np.array([_used(node) for node in view.nodes]).reshape(-1, 2)
+        self._gain_min = BENEFIT_RATIO_MIN * float(self.loads().sum()) / max(view.tasks, 1)
+        self._is_done = np.array([not movable for movable in self._movable], dtype=np.bool_)
+        self._crowded = sorted(self._crowded_services(), reverse=True)
+        self._groups: dict[ServiceKey, TaskGroup] = {}
+
+    def loads(self) -> NDArray[np.float64]:
+        """Return the larger of each node's used shares of CPU and memory: float64[n_nodes]."""
+        loads: NDArray[np.float64] = (self._used / np.maximum(self._capacity, 1)).max(
+            axis=1, initial=0.0
+        )
+        return loads
+
+    def apart(self) -> Move | None:
+        """Move a replica off a node with more than its share of them."""
+        while self._crowded:
+            service = self._crowded[-1]
+            counts = self._counts(service)
+            has_any = np.array([service in movable for movable in self._movable])
+            source = int(np.where(has_any, counts, -1).argmax())
+            if (
+                counts[source] > replicas_per_node_target(self._spec(service).mode.replicas)
+                and has_any[source]
+            ):
+                move = self._try_move(service, source, counts + 1 < counts[source])
+                if move is not None:
+                    return move
+            self._crowded.pop()
+        return None
+
+    def lighter(self) -> Move | None:
+        """Move a task off the fullest node that has one for which that is worth it."""
+        while not self._is_done.all():
+            loads = self.loads()
+            source = int(np.where(self._is_done, -1.0, loads).argmax())
+            load_max = loads[source] - self._gain_min  # of the fuller node afterwards
+            if loads[self._view.accepts_new].min(initial=np.inf) >= load_max:
+                return None
+            for service in self._best_services(source, loads):
+                counts, spec = self._counts(service), self._spec(service)
+                keeps_apart = counts + 1 <= max(
+                    replicas_per_node_target(spec.mode.replicas), int(counts[source])
+                )
+                allowed = (loads + self._load_of(spec) <= load_max) & (
+                    keeps_apart | (spec.mode.replicas <= 1)
+                )
+                move = self._try_move(service, source, allowed)
+                if move is not None:
+                    return move
+            self._is_done[source] = True
+        return None
+
+    def _crowded_services(self) -> Iterator[ServiceKey]:
+        """Yield the services with more than their share of replicas on a node."""
+        for service in {service for movable in self._movable for service in movable}:
+            replicas = self._view.services[service].mode.replicas
+            count_max = max(self._view.replicas[service].values())
+            if replicas > 1 and count_max > replicas_per_node_target(replicas):
+                yield service
+
+    def _best_services(self, source: int, loads: NDArray[np.float64]) -> list[ServiceKey]:
+        """Return the services of a node whose move to the emptiest one would gain most."""
+        emptiest = int(np.where(self._view.accepts_new, loads, np.inf).argmin())
+        ranked = []
+        for service in self._movable[source]:
+            load = self._load_of(self._spec(service))
+            after = max(loads[source] - load[source], loads[emptiest] + load[emptiest])
+            if load[source] >= self._gain_min:
+                counts = self._room.replicas[service]
+                beside = counts.get(emptiest, 0) - counts.get(source, 0)
+                ranked.append((round(float(after), 6), beside, service))
+        return [service for _, _, service in sorted(ranked)[:SERVICES_TRIED_MAX]]
+
+    def _try_move(
+        self, service: ServiceKey, source: int, allowed: NDArray[np.bool_]
+    ) -> Move | None:
+        """Move a task to the emptiest of the allowed nodes that takes it; None: none does."""
+        allowed = allowed & self._view.accepts_new
+        allowed[source] = False
+        rows = np.flatnonzero(allowed)
+        rows = rows[np.argsort(self.loads()[rows], kind="stable")]
+        group = self._groups.get(service) or replacement_group(service, self._spec(service), 1)
+        self._groups[service] = group
+        for count in dict.fromkeys(
+            min(size, len(rows)) for size in (*TARGET_BATCH_SIZES, len(rows))
+        ):
+            among = np.zeros(len(allowed), dtype=np.bool_)
+            among[rows[:count]] = True
+            with self._room.only(self._room.ask(group), among):
+                placed_rows = place_group(self._room, group).rows if count else []
+            if placed_rows:
+                self._record_move(group, source, placed_rows[0])
+                nodes = self._view.nodes
+                return Move(service, nodes[source].node_id, nodes[placed_rows[0]].node_id)
+        return None
+
+    def _record_move(self, group: TaskGroup, source: int, target: int) -> None:
+        """Count a task on its new node, and no longer on the old one."""
+        self._room.release(group, source)
+        amounts = np.array(group.spec.task.reservations.counted)
+        self._used[source] -= amounts
+        self._used[target] += amounts
+        movable = self._movable[source]
+        movable[group.service] -= 1
+        if not movable[group.service]:
+            del movable[group.service]
+            self._is_done[source] |= not movable
+
+    def _spec(self, service: ServiceKey) -> ServiceSpec:
+        return self._view.services[service]
+
+    def _load_of(self, spec: ServiceSpec) -> NDArray[np.float64]:
+        """Return what one task adds to the load of each node, at most: float64[n_nodes]."""
+        amounts = np.array(spec.task.reservations.counted, dtype=np.float64)
+        added: NDArray[np.float64] = (amounts / np.maximum(self._capacity, 1)).max(axis=1)
+        return added
+
+    def _counts(self, service: ServiceKey) -> NDArray[np.int64]:
+        """Return the replicas of a service on each node: int64[n_nodes]."""
+        counts = np.zeros(len(self._view.nodes), dtype=np.int64)
+        for row, count in self._room.replicas[service].items():
+            counts[row] = count
+        return counts
+
+
+def _movable_tasks(node: PlacementNode, stays: AbstractSet[ServiceKey]) -> dict[ServiceKey, int]:
+    """Return the number of movable tasks of each service; none if the node takes no new ones.
+
+    Tasks with GPUs stay, since their devices may be unknown. So do those of a service of which the
+    node runs several revisions: it is being updated.
+    """
+    if not node.accepts_new:
+        return {}
+    shares = Counter(share.service for share in node.running)
+    return {
+        share.service: share.count
+        for share in node.running
+        if is_movable(share, stays)
+        and share.reservations.gpu is None
+        and shares[share.service] == 1
+    }
+
+
+def _used(node: PlacementNode) -> tuple[int, int]:
+    """Return the CPU and memory that a node's tasks count toward its load."""
+    used = [(share.count, share.reservations.counted) for share in node.running]
+    return (
+        sum(count * amounts[0] for count, amounts in used),
+        sum(count * amounts[1] for count, amounts in used),
+    )

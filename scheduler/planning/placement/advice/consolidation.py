@@ -1,0 +1,225 @@
+"""Plans consolidation: moves that empty nodes so that they can be shut down.
+
+A set of nodes is closed at once and all their tasks are placed on the others, so that no task moves
+twice. The set is the longest prefix of a node order (fewest tasks, lowest load, or fewest tasks per
+price) whose tasks fit elsewhere within the move budget, plus any single nodes that can be added.
+
+A node is closed only if that is worth the disruption: its share of the price of all nodes in use
+must be at least half of its share of the tasks. No node may end up with more than half of a
+service's replicas. Tasks of global services do not keep a node open. Managers are never closed,
+because they hold the cluster's state.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.model import GLOBAL_KINDS, ServiceKey, ServiceSpec
+from dray.names import NodeId
+from dray.scheduler.planning.placement.advice.balancing_moves import BENEFIT_RATIO_MIN
+from dray.scheduler.planning.placement.advice.moves import (
+    Move,
+    is_movable,
+    node_loads,
+    replacement_group,
+)
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import ClusterView, update_view
+from dray.scheduler.planning.placement.fill import replicas_per_domain_max
+from dray.scheduler.planning.placement.node import PlacementNode, RunningTasks
+from dray.scheduler.planning.placement.placement_state import PlacementState
+from dray.scheduler.planning.placement.result import PlacedGroup
+from dray.scheduler.planning.placement.solve import place
+
+__all__ = ["plan_consolidation"]
+
+EXTRA_NODES_MAX: Final = 16
+"""Single nodes that are tried after the longest prefix."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Consolidation:
+    """Moves that empty a set of rows, and the price of these nodes."""
+
+    rows: frozenset[int]
+    moves: tuple[Move, ...]
+    price: float
+
+    @property
+    def worth(self) -> tuple[float, int]:
+        """A higher price is better, then fewer moves."""
+        return (self.price, -len(self.moves))
+
+
+_NO_MOVES: Final = _Consolidation(frozenset(), (), 0.0)
+
+
+def plan_consolidation(
+    cluster: ClusterView, budget_moves: int, stays: AbstractSet[ServiceKey]
+) -> tuple[tuple[Move, ...], tuple[NodeId, ...], tuple[float, float]]:
+    """Return the moves, the nodes that they empty, and the highest load before and after them.
+
+    Args:
+        cluster: The cluster; not changed.
+        budget_moves: Limit of the number of moves.
+        stays: Services that are not moved.
+    """
+    prices = cluster.attributes.prices(cluster.rules.price_label)
+    tasks = np.array([_count_tasks_to_move(node) for node in cluster.nodes], dtype=np.int64)
+    rows = [row for row in _worth_closing(prices, tasks) if _can_close(cluster.nodes[row], stays)]
+    loads = node_loads(cluster, cluster.free)
+    orders: list[Callable[[int], tuple[float, float]]] = [
+        lambda row: (float(tasks[row]), float(loads[row])),
+        lambda row: (float(loads[row]), float(tasks[row])),
+    ]
+    if prices.min(initial=np.inf) < prices.max(initial=0.0):
+        orders.append(lambda row: (float(tasks[row]) / max(float(prices[row]), 1e-9), 0.0))
+    search = _Search(cluster, budget_moves, prices, tasks)
+    best = _NO_MOVES
+    for order in orders:
+        best = max(best, search.longest(sorted(rows, key=order)), key=lambda plan: plan.worth)
+    emptied = tuple(cluster.nodes[row].node_id for row in sorted(best.rows))
+    after = node_loads(cluster, _free_after(cluster, best.moves))
+    return best.moves, emptied, (float(loads.max(initial=0.0)), float(after.max(initial=0.0)))
+
+
+def _shares_to_move(node: PlacementNode) -> list[RunningTasks]:
+    """Return the tasks that must move before a node can be shut down."""
+    return [
+        share
+        for share in node.running
+        if share.spec is None or share.spec.mode.kind not in GLOBAL_KINDS
+    ]
+
+
+def _count_tasks_to_move(node: PlacementNode) -> int:
+    return sum(share.count for share in _shares_to_move(node))
+
+
+def _worth_closing(prices: NDArray[np.float64], tasks: NDArray[np.int64]) -> list[int]:
+    """Return the rows in use whose price is worth the disruption of their tasks."""
+    in_use = tasks > 0
+    savings = prices / max(float(prices[in_use].sum()), 1e-9)
+    disruption = tasks / max(int(tasks.sum()), 1)
+    return np.flatnonzero(in_use & (savings >= BENEFIT_RATIO_MIN * disruption)).tolist()
+
+
+def _can_close(node: PlacementNode, stays: AbstractSet[ServiceKey]) -> bool:
+    may_go = node.accepts_new and not node.is_manager
+    return may_go and all(is_movable(share, stays) for share in _shares_to_move(node))
+
+
+class _Search:
+    """Looks for the best set of nodes to close."""
+
+    def __init__(
+        self,
+        cluster: ClusterView,
+        budget_moves: int,
+        prices: NDArray[np.float64],
+        tasks: NDArray[np.int64],
+    ) -> None:
+        self._cluster = cluster
+        self._budget_moves = budget_moves
+        self._prices = prices
+        self._tasks = tasks
+        self._nodes_max = _closable_nodes_max(cluster, tasks)
+
+    def longest(self, order: Sequence[int]) -> _Consolidation:
+        """Return the longest prefix of an order that can be closed, with single nodes added."""
+        sizes = np.cumsum([0, *(int(self._tasks[row]) for row in order)])
+        within = int(np.searchsorted(sizes, self._budget_moves, side="right")) - 1
+        low, high, best = 0, min(within, self._nodes_max), _NO_MOVES
+        while low < high:
+            middle = (low + high + 1) // 2
+            plan = self._try_closing(order[:middle])
+            if plan is None:
+                high = middle - 1
+            else:
+                low, best = middle, plan
+        for row in order[low : low + EXTRA_NODES_MAX]:
+            size = len(best.moves) + int(self._tasks[row])
+            if size <= self._budget_moves and len(best.rows) < self._nodes_max:
+                best = self._try_closing([*best.rows, row]) or best
+        return best
+
+    def _try_closing(self, rows: Sequence[int]) -> _Consolidation | None:
+        """Return the moves that empty these rows together; None if they cannot be emptied."""
+        cluster, closing = self._cluster, frozenset(rows)
+        cordoned = [
+            replace(node, accepts_new=False)
+            for row, node in enumerate(cluster.nodes)
+            if node.accepts_new and (row in closing or not self._tasks[row])
+        ]
+        sources: dict[tuple[ServiceKey, int], list[NodeId]] = {}
+        specs: dict[tuple[ServiceKey, int], ServiceSpec] = {}
+        for row in sorted(closing):
+            node = cluster.nodes[row]
+            for share in _shares_to_move(node):
+                assert share.spec is not None
+                key = (share.service, id(share.spec))  # revisions of a service are moved apart
+                sources.setdefault(key, []).extend([node.node_id] * share.count)
+                specs[key] = share.spec
+        groups = [
+            replacement_group(key[0], specs[key], len(listed)) for key, listed in sources.items()
+        ]
+        result = place(update_view(cluster, cordoned), groups)
+        if result.unplaced or not self._keeps_replicas_spread(specs, result.groups):
+            return None
+        moves: list[Move] = []
+        placed = list(zip(result.groups, sources.values(), strict=True))
+        for group, listed in (placed[turn] for turn in result.turns):  # in the order of placement
+            gpu_ids = group.gpu_ids or ((),) * len(listed)
+            moves += [
+                Move(group.service, source, target, devices)
+                for source, target, devices in zip(listed, group.node_ids, gpu_ids, strict=True)
+            ]
+        return _Consolidation(closing, tuple(moves), float(self._prices[list(closing)].sum()))
+
+    def _keeps_replicas_spread(
+        self, specs: dict[tuple[ServiceKey, int], ServiceSpec], groups: Sequence[PlacedGroup]
+    ) -> bool:
+        """Return whether no node gets more than half of a service's replicas."""
+        arriving: Counter[tuple[ServiceKey, NodeId]] = Counter()
+        for group in groups:
+            arriving.update((group.service, node_id) for node_id in group.node_ids)
+        wanted = {key[0]: spec.mode.replicas for key, spec in specs.items()}
+        return all(
+            wanted[service] <= 1
+            or count + self._cluster.replicas[service].get(node_id, 0)
+            <= replicas_per_domain_max(wanted[service])
+            for (service, node_id), count in arriving.items()
+        )
+
+
+def _closable_nodes_max(cluster: ClusterView, tasks: NDArray[np.int64]) -> int:
+    """Return an upper bound of the nodes that can be emptied: the largest ones hold everything."""
+    in_use = np.flatnonzero(tasks).tolist()
+    kept = [
+        (share.count * share.reservations.cpu_millis, share.count * share.reservations.memory_bytes)
+        for row in in_use
+        for share in _shares_to_move(cluster.nodes[row])
+    ]
+    needed = 0
+    for column in range(2):  # CPU and memory, in which every node is limited
+        capacity = np.sort(cluster.capacity[in_use, column].astype(np.float64))[::-1]
+        used = float(sum(amounts[column] for amounts in kept))
+        needed = max(needed, int(np.searchsorted(np.cumsum(capacity), used)) + 1)
+    return max(len(in_use) - needed, 0)
+
+
+def _free_after(cluster: ClusterView, moves: Iterable[Move]) -> NDArray[np.int64]:
+    """Return the free amounts after the moves."""
+    room = PlacementState(cluster)
+    for move in moves:
+        source, target = cluster.rows[move.from_node], cluster.rows[move.to_node]
+        running = cluster.nodes[source].running
+        spec = next(share.spec for share in running if share.service == move.service and share.spec)
+        ask = room.ask(replacement_group(move.service, spec, 1))
+        room.board.free[source] += ask.amounts
+        room.board.free[target] -= ask.amounts
+    return room.board.free

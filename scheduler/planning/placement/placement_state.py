@@ -1,0 +1,648 @@
+"""Tracks free capacity and ranks nodes while a round places its tasks.
+
+`PlacementState` is the only mutable part of placement: a copy of a view's columns, which decreases
+as tasks are placed. For each kind of task it keeps one integer per node, its *rank* (lower is
+better). From the high bits down, a rank holds the price, the bin-packing score, and whether the
+node is unused; it is `INFEASIBLE_RANK` where the task does not fit. A rank depends only on its own
+node, so only changed nodes are ranked again. Service-specific terms are added above the price while
+a group is
+placed: the node's excess replicas, and the service's preferences.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any, Final, Generic, TypeVar
+
+from dray.model import PackingPolicy, ServiceKey, ServiceSpec
+from dray.names import NodeId
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import (
+    UNLIMITED,
+    ClusterView,
+    NodeCounts,
+    subtract_demand,
+)
+from dray.scheduler.planning.placement.columns.request import (
+    GPU_MODELS_MAX,
+    TaskGroup,
+    TaskRequest,
+    build_request,
+    gpu_demand,
+)
+from dray.scheduler.planning.placement.columns.view_cache import CachedColumns
+from dray.scheduler.planning.placement.constraints.filters import AttributeMasks, attribute_masks
+from dray.scheduler.planning.placement.node import (
+    TASKS_COLUMN,
+    PortUse,
+    TaskKind,
+    has_required_anti_affinity,
+    kind_of,
+    kind_row,
+)
+from dray.scheduler.planning.placement.score import (
+    Columns,
+    TaskMix,
+    capacity_value,
+    device_for,
+    devices_after,
+    make_mix,
+    scoring_amounts,
+    steps_lost,
+)
+
+__all__ = [
+    "COST_MAX",
+    "COST_SHIFT",
+    "CROWD_MAX",
+    "CROWD_SHIFT",
+    "INFEASIBLE_RANK",
+    "PRICE_SHIFT",
+    "Allocation",
+    "CapacityBoard",
+    "NodeRanking",
+    "PlacementState",
+]
+
+INFEASIBLE_RANK: Final = 2**62
+"""Rank of a node on which the task does not fit."""
+
+PRICE_SHIFT: Final = 25
+"""Position of prices in a rank, above the score's 24 bits and one bit for unused nodes."""
+
+PRICES_MAX: Final = 2**14
+"""Distinct prices in a rank; more expensive nodes count as the last of them."""
+
+CROWD_SHIFT: Final = 39
+"""Position of the replicas that a node has beyond its share: they outweigh prices."""
+
+CROWD_MAX: Final = 2**9 - 1
+"""The largest excess replica count in a rank; more than a node runs tasks."""
+
+COST_SHIFT: Final = 48
+"""Position of preferences in a rank: they outweigh excess replicas."""
+
+COST_MAX: Final = 2**14 - 1
+"""The largest preference cost in a rank: 163 preferences of maximum weight."""
+
+FEW_ROWS: Final = 256
+"""Up to this number all rows are ranked, even where the task does not fit: that is faster."""
+
+STEPS_MAX: Final = 2**24 - 1
+SPREAD_STEPS: Final = 2**20
+"""Resolution of the free share of CPU and memory for the policy SPREAD."""
+
+NEW_TASKS_DIVISOR: Final = 8
+"""A round with at most 1/N as many new tasks as running ones scores by the running task mix."""
+
+_BOARD_KEY: Final = "board"  # key of a board's columns in the lineage
+_Key = TypeVar("_Key", bound=Hashable)
+
+
+class Counts(Generic[_Key]):
+    """Numbers of tasks by a key and row, starting from a view's; copied on first use."""
+
+    def __init__(self, base: Mapping[_Key, NodeCounts], rows: Mapping[NodeId, int]) -> None:
+        """Begin with the view's counts."""
+        self._base = base
+        self._rows = rows
+        self._counts: dict[_Key, dict[int, int]] = {}
+        self._deferred: dict[_Key, list[tuple[int, int]]] = {}  # added on first use
+
+    def __getitem__(self, key: _Key) -> dict[int, int]:
+        """Return the counts by row; zero counts are absent."""
+        counts = self._counts.get(key)
+        if counts is None:
+            by_node = self._base.get(key, {})
+            counts = self._counts[key] = {self._rows[node_id]: n for node_id, n in by_node.items()}
+            for row, count in self._deferred.pop(key, ()):
+                self.add(key, row, count)
+        return counts
+
+    def count_upper_bound(self, key: _Key) -> int:
+        """Return an upper bound of the counts of a key on any row."""
+        if key in self._counts:
+            return max(self._counts[key].values(), default=0)
+        added = sum(max(count, 0) for _, count in self._deferred.get(key, ()))
+        return max(self._base.get(key, {}).values(), default=0) + added
+
+    def known(self) -> Iterable[_Key]:
+        """Return all keys that have or had a count, in no order."""
+        return self._base.keys() | self._counts.keys() | self._deferred.keys()
+
+    def add(self, key: _Key, row: int, count: int) -> None:
+        """Add to a count."""
+        counts = self._counts.get(key)
+        if counts is None:
+            self._deferred.setdefault(key, []).append((row, count))
+            return
+        counts[row] = counts.get(row, 0) + count
+        if not counts[row]:
+            del counts[row]
+
+
+@dataclass(frozen=True, slots=True)
+class Allocation:
+    """A record of placed tasks, for undoing.
+
+    Attributes:
+        service: The service.
+        ask: The requests of each.
+        rows: Each once.
+        counts: Tasks on each.
+        devices: Row and device of every share of a GPU.
+    """
+
+    service: ServiceKey
+    ask: TaskRequest
+    rows: list[int]
+    counts: list[int]
+    devices: tuple[tuple[int, int], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Scoring:
+    """The task mix to score by, and the resource columns (intp[n]) that its kinds use."""
+
+    mix: TaskMix
+    columns: NDArray[np.intp]
+
+
+class NodeRanking:
+    """Ranks of one kind of task.
+
+    Attributes:
+        ask: The task.
+        scored: float64[n_scored], its amounts of the scored resources.
+        allowed: bool[n_nodes], where it may run at all.
+        ranks: int64[n_nodes]; `INFEASIBLE_RANK` where they are stale.
+        after: float64[n_nodes], the value of each node after it has taken one.
+        is_stale: bool[n_nodes], where the node has changed and has no rank yet.
+        seen: Position in the room's log up to which the ranks are current.
+    """
+
+    __slots__ = ("after", "allowed", "ask", "is_stale", "ranks", "scored", "seen")
+
+    def __init__(
+        self,
+        ask: TaskRequest,
+        scored: NDArray[np.intp],
+        allowed: NDArray[np.bool_],
+        ranks: NDArray[np.int64],
+        after: NDArray[np.float64],
+        is_stale: NDArray[np.bool_],
+    ) -> None:
+        """Keep the columns; they are changed in place."""
+        self.ask = ask
+        self.scored = ask.amounts[scored].astype(np.float64)
+        self.allowed = allowed
+        self.ranks = ranks
+        self.after = after
+        self.is_stale = is_stale
+        self.seen = 0
+
+    def invalidate(self, rows: NDArray[np.intp]) -> None:
+        """Mark the ranks of these rows as stale."""
+        self.is_stale[rows] = True
+        self.ranks[rows] = INFEASIBLE_RANK
+
+
+class CapacityBoard:
+    """The free amounts, and the ranking of nodes by them.
+
+    Attributes:
+        free: int64[n_nodes, n_resources].
+        gpu_free: int64[n_nodes, n_devices].
+        values: float64[n_nodes], the value of the free amounts for the mix; NaN: not computed.
+        scored: intp[n_scored], the resources that the score uses.
+        room: float64[n_nodes, n_scored], their free amounts in the score's form.
+        low: int64[n_nodes], the other parts of a rank: the price, and 1 for unused nodes.
+        has_unknown: Some values are not computed.
+    """
+
+    def __init__(
+        self,
+        view: ClusterView,
+        scoring: Scoring,
+        kept: tuple[CachedColumns, NDArray[np.intp]] | None,
+    ) -> None:
+        """Begin with a view.
+
+        Args:
+            view: The cluster.
+            scoring: The mix to score by.
+            kept: Columns of another view's board, and the rows that differ, or None.
+        """
+        self.scored = scoring.columns
+        self._view = view
+        self._mix = scoring.mix
+        self._model = (
+            np.minimum(view.gpu_model[:, 0], GPU_MODELS_MAX) if view.gpu_model.size else None
+        )
+        if kept is None:
+            self.free = free = view.free.copy(order="K")
+            self.gpu_free = view.gpu_free.copy()
+            self.values = np.full(len(free), np.nan)
+            self.room = scoring_amounts(free[:, scoring.columns])
+            prices = view.attributes.price_ranks(view.rules.price_label)
+            prices = np.minimum(prices, PRICES_MAX - 1) << PRICE_SHIFT
+            self.low = prices | (free[:, TASKS_COLUMN] >= view.capacity[:, TASKS_COLUMN])
+        else:
+            self.free, self.gpu_free, self.values, self.room, self.low = kept[0].columns
+            self.reset(view, kept[1])
+        self.has_unknown = True
+
+    @property
+    def columns(self) -> tuple[NDArray[Any], ...]:
+        """The columns, for the board of a later view."""
+        return self.free, self.gpu_free, self.values, self.room, self.low
+
+    def reset(self, view: ClusterView, rows: NDArray[np.intp]) -> None:
+        """Take the amounts of some rows from a view."""
+        self.free[rows] = view.free[rows]
+        self.gpu_free[rows] = view.gpu_free[rows]
+        self.amounts(rows)
+
+    def fits(self, ask: TaskRequest, rows: NDArray[np.intp]) -> NDArray[np.bool_]:
+        """Return the rows with room for one more task: bool[n_rows]."""
+        fits: NDArray[np.bool_] = np.logical_and.reduce(self.free[rows] >= ask.floor, axis=1)
+        if ask.gpu is not None:
+            devices = self.usable_devices(ask, rows)
+            fits &= devices_fit(devices, ask.gpu.count, ask.gpu.millis_per_gpu)
+        return fits
+
+    def usable_devices(self, ask: TaskRequest, rows: NDArray[np.intp] | slice) -> NDArray[np.int64]:
+        """Return the free part of usable devices, -1 for others: int64[n_rows, n_devices]."""
+        devices = self.gpu_free[rows]
+        if ask.model_ok is None or not devices.size:
+            return devices
+        return np.where(ask.model_ok[self._view.gpu_model[rows]], devices, -1)
+
+    def rank(self, kind: NodeRanking, rows: NDArray[np.intp]) -> None:
+        """Compute the ranks of some rows for a kind of task."""
+        kind.is_stale[rows] = False
+        fits = self.fits(kind.ask, rows)
+        fits &= kind.allowed[rows]
+        if len(rows) <= FEW_ROWS and (kind.ask.gpu is None or self._model is not None):
+            kind.ranks[rows] = np.where(fits, self._ranks(kind, rows), INFEASIBLE_RANK)
+            return
+        kind.ranks[rows] = INFEASIBLE_RANK
+        if fits.any():
+            kind.ranks[rows[fits]] = self._ranks(kind, rows[fits])
+
+    def _ranks(self, kind: NodeRanking, rows: NDArray[np.intp]) -> NDArray[np.int64]:
+        """Return the rank of each row; it is only valid where the task fits."""
+        ask = kind.ask
+        if ask.policy is PackingPolicy.SPREAD:
+            return (self.emptiness(ask, rows, self.free[rows]) << 1) | (self.low[rows] & 1)
+        if self.has_unknown:
+            self._compute_missing_values()
+        room = self.room[rows]
+        room -= kind.scored
+        after = self.worth(rows, room, self.devices_after(ask, rows, self.gpu_free[rows]))
+        kind.after[rows] = after
+        return (steps_lost(self.values[rows], after) << 1) | self.low[rows]
+
+    def _compute_missing_values(self) -> None:
+        """Compute the missing values."""
+        rows = np.flatnonzero(np.isnan(self.values))
+        self.values[rows] = self.worth(rows, self.room[rows], self.gpu_free[rows])
+        self.has_unknown = False
+
+    def amounts(self, rows: NDArray[np.intp]) -> None:
+        """Update the columns that depend on the free amounts of some rows."""
+        if not len(rows):
+            return
+        free = self.free[rows]
+        self.room[rows] = scoring_amounts(free[:, self.scored])
+        self.values[rows] = np.nan
+        self.has_unknown = True
+        is_unused = free[:, TASKS_COLUMN] >= self._view.capacity[rows, TASKS_COLUMN]
+        self.low[rows] = (self.low[rows] & -2) | is_unused
+
+    def emptiness(
+        self, ask: TaskRequest, rows: NDArray[np.intp], free: NDArray[np.int64]
+    ) -> NDArray[np.int64]:
+        """Return the loss for the policy SPREAD: lower the more CPU and memory would be left."""
+        left = free[:, :2].astype(np.float64) - ask.amounts[:2]
+        share = (left / np.maximum(self._view.capacity[rows, :2], 1)).sum(axis=1)
+        steps: NDArray[np.int64] = np.clip((2 - share) * SPREAD_STEPS, 0, STEPS_MAX).astype(
+            np.int64
+        )
+        return steps
+
+    def worth(
+        self, rows: NDArray[np.intp], room: NDArray[np.float64], devices: NDArray[np.int64]
+    ) -> NDArray[np.float64]:
+        """Return the value of given free amounts on these rows: float64[n_rows].
+
+        Args:
+            rows: The rows, for the models of their GPUs.
+            room: float64[n_rows, n_scored].
+            devices: int64[n_rows, n_devices].
+        """
+        models = rows if self._model is None else self._model[rows]  # not used without GPUs
+        return capacity_value(room, devices, models, self._mix)
+
+    def devices_after(
+        self, ask: TaskRequest, rows: NDArray[np.intp], devices: NDArray[np.int64]
+    ) -> NDArray[np.int64]:
+        """Return the free parts of the devices after each row has taken a task that fits."""
+        if ask.gpu is None:
+            return devices
+        usable = devices
+        if ask.model_ok is not None:
+            usable = np.where(ask.model_ok[self._view.gpu_model[rows]], devices, -1)
+        after = devices_after(usable, ask.gpu.count, ask.gpu.millis_per_gpu)
+        return after if ask.model_ok is None else np.where(usable >= 0, after, devices)
+
+
+def devices_fit(devices: NDArray[np.int64], count: int, millis: int) -> NDArray[np.bool_]:
+    """Return the rows with at least `count` devices that have `millis` left: bool[n_rows]."""
+    enough: NDArray[np.bool_] = (devices >= millis).sum(axis=1) >= count
+    return enough
+
+
+class PlacementState:
+    """The cluster with the tasks placed so far. Not thread-safe, unlike its view.
+
+    Attributes:
+        view: The cluster at the start.
+        board: The free amounts.
+        replicas: Numbers of tasks by service and row.
+        ports: Numbers of tasks by port and row.
+        services: Specifications of the placed services.
+        repellers: Services with a required anti-affinity, running or placed.
+        takes: The placed tasks, in order, for undoing.
+        evicted: Numbers of tasks that are to end in this round, by row and service.
+    """
+
+    def __init__(self, view: ClusterView, groups: Iterable[TaskGroup] = ()) -> None:
+        """Begin with a view.
+
+        Args:
+            view: The cluster.
+            groups: The groups to be placed, for the mix.
+        """
+        self.view = view
+        scoring, self._is_shared = _scoring(view, groups)
+        kept = view.lineage.take(_BOARD_KEY, view.position) if self._is_shared else None
+        self.board = CapacityBoard(view, scoring, kept)
+        self.replicas = Counts(view.replicas, view.rows)
+        self.ports = Counts[PortUse](view.ports, view.rows)
+        self.services: dict[ServiceKey, ServiceSpec] = {}
+        self.repellers = dict(view.repellers)
+        self.takes: list[Allocation] = []
+        self.evicted: dict[tuple[int, ServiceKey], int] = {}
+        self._changed_rows: list[int] = []
+        self._ranked: dict[Hashable, NodeRanking] = {}
+        self._known: dict[int, NodeRanking] = {}  # by identity of the asks kept below
+        self._asks: dict[Hashable, TaskRequest] = {}
+
+    def ask(self, group: TaskGroup) -> TaskRequest:
+        """Return the requests of a group, computed once per lineage."""
+        key = (id(group.spec), group.project_policy)
+        request = self._asks.get(key)
+        if request is None:  # the ask keeps the specification alive, so its id is not reused
+            request = self.view.lineage.asks.get(key)
+            if request is None:
+                request = build_request(self.view, group.spec, group.project_policy)
+                self.view.lineage.cache_request(key, request)
+            self._asks[key] = request
+        return request
+
+    def fixed(self, ask: TaskRequest) -> AttributeMasks:
+        """Return the conditions on nodes' attributes."""
+        return attribute_masks(self.view.attributes, ask)
+
+    def ranks(self, ask: TaskRequest) -> NDArray[np.int64]:
+        """Return the rank of every node for one more task: int64[n_nodes]. Not to be changed."""
+        kind = self._ranking_for(ask)
+        rows = np.flatnonzero(kind.is_stale)
+        if len(rows):
+            self.board.rank(kind, rows)
+        return kind.ranks
+
+    def first(self, ask: TaskRequest, barred: NDArray[np.intp] | None = None) -> int | None:
+        """Return the row with the lowest rank for one more task; None: there is none.
+
+        Args:
+            ask: The task.
+            barred: Excluded rows, or None.
+        """
+        kind = self._ranking_for(ask)
+        if barred is None:
+            return self._best_row(kind)
+        ranks, is_stale = kind.ranks[barred], kind.is_stale[barred]
+        kind.ranks[barred], kind.is_stale[barred] = INFEASIBLE_RANK, False
+        row = self._best_row(kind)
+        kind.ranks[barred], kind.is_stale[barred] = ranks, is_stale
+        return row
+
+    def rows_of(self, node_ids: Iterable[NodeId]) -> NDArray[np.bool_]:
+        """Return a mask of these nodes: bool[n_nodes]."""
+        mask = np.zeros(len(self.view.nodes), dtype=np.bool_)
+        mask[[self.view.rows[node_id] for node_id in node_ids if node_id in self.view.rows]] = True
+        return mask
+
+    @contextmanager
+    def only(self, ask: TaskRequest, allowed: NDArray[np.bool_]) -> Iterator[None]:
+        """Temporarily restrict a kind of task to the allowed nodes: bool[n_nodes]."""
+        kind = self._ranking_for(ask)
+        barred = np.flatnonzero(~allowed)
+        ranks, is_stale = kind.ranks[barred], kind.is_stale[barred]
+        kind.ranks[barred], kind.is_stale[barred] = INFEASIBLE_RANK, False
+        try:
+            yield
+        finally:
+            kind.ranks[barred], kind.is_stale[barred] = ranks, is_stale
+
+    def _best_row(self, kind: NodeRanking) -> int | None:
+        """Return the row with the lowest rank; None: there is none.
+
+        Of the changed rows, only those are ranked again whose price alone does not exclude them.
+        """
+        if not len(kind.ranks):
+            return None
+        row = int(kind.ranks.argmin())
+        rows = kind.is_stale.nonzero()[0]
+        if len(rows) and kind.ask.policy is not PackingPolicy.SPREAD:
+            rows = rows[self.board.low[rows] + (rows >= row) <= kind.ranks[row]]
+        if len(rows):
+            self.board.rank(kind, rows)
+            row = int(kind.ranks.argmin())
+        return row if kind.ranks[row] < INFEASIBLE_RANK else None
+
+    def _ranking_for(self, ask: TaskRequest) -> NodeRanking:
+        """Return the ranks of a kind of task, with those of changed rows marked as stale."""
+        ranking = self._known.get(id(ask))
+        if ranking is None:
+            ranking = self._ranked.get(ask.key) or self._initial_ranking(ask)
+            self._ranked[ask.key] = self._known[id(ask)] = ranking
+        if ranking.seen < len(self._changed_rows):
+            ranking.invalidate(np.array(self._changed_rows[ranking.seen :], dtype=np.intp))
+            ranking.seen = len(self._changed_rows)
+        return ranking
+
+    def _initial_ranking(self, ask: TaskRequest) -> NodeRanking:
+        """Return the ranks at the start, from the lineage if it has them."""
+        view, board = self.view, self.board
+        allowed = self.fixed(ask).all & view.accepts_new
+        taken = view.lineage.take(ask.key, view.position) if self._is_shared else None
+        if taken is not None:
+            kept, rows = taken
+            ranking = NodeRanking(ask, board.scored, allowed, *kept.columns)
+            ranking.invalidate(rows)
+            return ranking
+        n_nodes = len(view.nodes)
+        ranks = np.full(n_nodes, INFEASIBLE_RANK, dtype=np.int64)
+        unknown, stale = np.full(n_nodes, np.nan), np.ones(n_nodes, dtype=np.bool_)
+        return NodeRanking(ask, board.scored, allowed, ranks, unknown, stale)
+
+    def keep(self) -> None:
+        """Cache the computed columns for later placements on this view or one derived from it.
+
+        This object must not be used afterwards.
+        """
+        if not self._is_shared:
+            return
+        lineage, position = self.view.lineage, self.view.position
+        changed = np.array(sorted(set(self._changed_rows)), dtype=np.intp)
+        for key, kind in self._ranked.items():
+            kind.invalidate(changed)  # the view does not contain the placed tasks
+            lineage.keep(key, CachedColumns((kind.ranks, kind.after, kind.is_stale), position))
+        self.board.reset(self.view, changed)
+        lineage.keep(_BOARD_KEY, CachedColumns(self.board.columns, position))
+
+    def take(
+        self,
+        group: TaskGroup,
+        ask: TaskRequest,
+        rows: list[int],
+        counts: list[int],
+        devices: tuple[tuple[int, int], ...] = (),
+    ) -> None:
+        """Place tasks of a group; the caller has checked that they fit.
+
+        Args:
+            group: The group.
+            ask: The requests of each task.
+            rows: The rows, each once.
+            counts: Number of tasks on each.
+            devices: Row and device of every share of a GPU; already subtracted.
+        """
+        take = Allocation(group.service, ask, rows, counts, devices)
+        self.takes.append(take)
+        self.services[group.service] = group.spec
+        if ask.rules and has_required_anti_affinity(group.spec):
+            self.repellers[group.service] = group.spec
+        if len(rows) == 1 and counts[0] == 1:
+            self._subtract_one(take, rows[0])
+        else:
+            self._count(take, 1)
+
+    def take_back(self, mark: int) -> None:
+        """Undo all placements after the first `mark` entries of `takes`."""
+        while len(self.takes) > mark:
+            take = self.takes.pop()
+            for row, device in take.devices:
+                assert take.ask.gpu is not None
+                self.board.gpu_free[row, device] += take.ask.gpu.millis_per_gpu
+            self._count(take, -1)
+
+    def release(self, group: TaskGroup, row: int) -> None:
+        """Free the resources of one running task of a group on a node, except its GPUs."""
+        self._count(Allocation(group.service, self.ask(group), [row], [1], ()), -1)
+
+    def withhold(self, row: int, free: NDArray[np.int64], devices: NDArray[np.int64]) -> None:
+        """Limit the free amounts of a node to these.
+
+        Args:
+            row: The node.
+            free: int64[n_resources].
+            devices: int64[n_devices].
+        """
+        self.board.gpu_free[row] = devices
+        self.board.free[row] = free
+        self.board.amounts(np.array([row], dtype=np.intp))
+        self._changed_rows.append(row)
+
+    def _subtract_one(self, take: Allocation, row: int) -> None:
+        """Subtract one task, using the value that its ranking has computed."""
+        board, ask = self.board, take.ask
+        free = board.free
+        for column in ask.columns:
+            have = free[row, column]
+            if have != UNLIMITED:
+                free[row, column] = have - ask.amounts[column]
+        kind = self._known[id(ask)]
+        room = board.room[row]
+        room -= kind.scored
+        board.values[row] = after = kind.after[row]
+        board.has_unknown |= bool(after != after)
+        board.low[row] &= -2
+        self._changed_rows.append(row)
+        self.replicas.add(take.service, row, 1)
+        for use in ask.ports:
+            self.ports.add(use, row, 1)
+
+    def _count(self, take: Allocation, sign: int) -> None:
+        board, ask = self.board, take.ask
+        rows = np.array(take.rows, dtype=np.intp)
+        taken = np.array(take.counts, dtype=np.int64)[:, None] * (ask.amounts * sign)
+        board.free[rows] = subtract_demand(board.free[rows], taken)
+        board.amounts(rows)
+        self._changed_rows += take.rows
+        for row, count in zip(take.rows, take.counts, strict=True):
+            self.replicas.add(take.service, row, count * sign)
+            for use in ask.ports:
+                self.ports.add(use, row, count * sign)
+
+    def device_of(self, ask: TaskRequest, row: int) -> list[int]:
+        """Choose the devices of one more task on a node where it fits, and subtract them."""
+        if ask.gpu is None:
+            return []
+        rows = np.array([row], dtype=np.intp)
+        chosen = device_for(self.board.usable_devices(ask, rows)[0], ask.demand).tolist()
+        self.board.gpu_free[row, chosen] -= ask.gpu.millis_per_gpu
+        return list(chosen)
+
+
+# ---- the mix -------------------------------------------------------------------------------------
+
+
+def _scoring(view: ClusterView, groups: Iterable[TaskGroup]) -> tuple[Scoring, bool]:
+    """Return the mix to score by, and whether it is that of the view's lineage."""
+    arriving: dict[TaskKind, int] = {}
+    for group in groups:
+        kind = kind_of(group.spec.task.reservations)
+        arriving[kind] = arriving.get(kind, 0) + len(group.slots)
+    if sum(arriving.values()) * NEW_TASKS_DIVISOR <= view.tasks:
+        if view.lineage.scoring is None:
+            view.lineage.scoring = _make_scoring(view, view.kinds)
+        kept: Scoring = view.lineage.scoring
+        return kept, True
+    kinds = dict(view.kinds)
+    for kind, count in arriving.items():
+        kinds[kind] = kinds.get(kind, 0) + count
+    return _make_scoring(view, kinds), False
+
+
+def _make_scoring(view: ClusterView, kinds: Mapping[TaskKind, int]) -> Scoring:
+    """Return the mix of these kinds; their order does not matter."""
+    ordered = sorted(kinds.items(), key=lambda item: (-item[1], repr(item[0])))
+    amounts = np.array([kind_row(kind, view.resources) for kind, _ in ordered], dtype=np.int64)
+    amounts = amounts.reshape(len(ordered), len(view.resources))
+    asked: NDArray[np.bool_] = np.asarray(amounts.any(axis=0))
+    asked[TASKS_COLUMN] = False
+    columns = np.flatnonzero(asked) if asked.any() else np.array([0])
+    demands = [
+        gpu_demand(view.models, kind.gpu, amounts[number, columns])
+        for number, (kind, _) in enumerate(ordered)
+    ]
+    has_gpus = view.gpu_model.size > 0
+    model = view.gpu_model[:, 0] if has_gpus else np.zeros(len(view.nodes), dtype=np.int64)
+    seen = Columns(view.capacity[:, columns], view.free[:, columns], view.gpu_free, model)
+    return Scoring(make_mix(seen, demands, [float(count) for _, count in ordered]), columns)

@@ -1,0 +1,148 @@
+"""Cluster autoscaling: recommends adding or removing nodes to the `on_scale` command.
+
+It recommends more nodes when tasks have been pending for a while, and fewer when nodes have been
+idle for long. Managers are never idle, because they hold the cluster's state. Neither are nodes
+with volume data, even of stopped services: removing such a node would lose the data.
+
+A service may need something that new nodes lack, such as a label or a lost volume. If nodes were
+added and all its tasks are still pending, it stops causing recommendations until it changes.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from dray.model import GLOBAL_KINDS, NodeRecord, ServiceKey, ServiceRevision, SlotKey
+from dray.names import NodeId
+from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new
+from dray.scheduler.planning.reconcile.inputs.observed import Observed
+from dray.scheduler.store.core.snapshot import Snapshot
+
+__all__ = ["NodeRecommendation", "NodeRecommender", "idle_nodes"]
+
+SCALE_UP_AFTER_S: Final = 30.0  # how long a service has had pending tasks
+SCALE_DOWN_AFTER_S: Final = 600.0  # how long a node has been idle
+COOLDOWN_S: Final = 300.0  # between recommendations; provisioning a node takes minutes
+LISTED_MAX: Final = 1_000  # services or nodes in one recommendation
+
+
+@dataclass(frozen=True, slots=True)
+class NodeRecommendation:
+    """A recommendation for more or fewer nodes, as the `on_scale` command reads it.
+
+    Attributes:
+        wish: "more" or "fewer".
+        services: The pending services: task counts, reservations, and why no node takes them.
+        machines: The idle nodes.
+    """
+
+    wish: str
+    services: tuple[Mapping[str, object], ...] = ()
+    machines: tuple[Mapping[str, object], ...] = ()
+
+
+class NodeRecommender:
+    """Tracks how long services have been pending and nodes idle, during one leader term."""
+
+    def __init__(self) -> None:
+        """Start with no history."""
+        self._since_s: dict[str, float] = {}
+        self._recommended_at_s = -COOLDOWN_S
+        self._pending_at_scale_up: Counter[ServiceKey] = Counter()
+        self._nodes_at_scale_up: frozenset[NodeId] = frozenset()
+        self._unhelped_revisions: dict[ServiceKey, ServiceRevision] = {}
+
+    def next(
+        self, snapshot: Snapshot, observed: Observed, pending: Mapping[SlotKey, str], now_s: float
+    ) -> NodeRecommendation | None:
+        """Return the recommendation that is due now, or None.
+
+        Args:
+            snapshot: The store.
+            observed: The reports of nodes.
+            pending: Why slots have no node.
+            now_s: Monotonic time.
+        """
+        waiting = Counter(slot.service_key for slot in pending)
+        if now_s - self._recommended_at_s >= COOLDOWN_S:
+            self._note_unhelped_services(snapshot, waiting)
+        waits = {
+            f"{key.project}/{key.service}": key
+            for key in waiting
+            if (record := snapshot.services.get(key)) is not None
+            and self._unhelped_revisions.get(key) != record.revision
+        }
+        idle = {} if waits else {node.name: node for node in idle_nodes(snapshot, observed)}
+        after_s = SCALE_UP_AFTER_S if waits else SCALE_DOWN_AFTER_S
+        self._since_s = {name: self._since_s.get(name, now_s) for name in (*waits, *idle)}
+        lasting = [name for name, since_s in self._since_s.items() if now_s - since_s >= after_s]
+        if not lasting or now_s - self._recommended_at_s < COOLDOWN_S:
+            return None
+        self._recommended_at_s = now_s
+        names = sorted(lasting)[:LISTED_MAX]
+        if waits:
+            self._pending_at_scale_up = Counter(
+                {waits[name]: waiting[waits[name]] for name in names}
+            )
+            self._nodes_at_scale_up = frozenset(snapshot.nodes)
+            reasons = {slot.service_key: why for slot, why in pending.items()}
+            services = (
+                _describe_service(snapshot, waits[name], waiting, reasons) for name in names
+            )
+            return NodeRecommendation("more", services=tuple(services))
+        return NodeRecommendation(
+            "fewer", machines=tuple(_describe_node(idle[name], observed) for name in names)
+        )
+
+    def _note_unhelped_services(
+        self, snapshot: Snapshot, waiting: Mapping[ServiceKey, int]
+    ) -> None:
+        """Note the services that are still pending although nodes were added for them."""
+        if not self._pending_at_scale_up or snapshot.nodes.keys() <= self._nodes_at_scale_up:
+            return
+        if all(waiting.get(key, 0) >= count for key, count in self._pending_at_scale_up.items()):
+            known = self._pending_at_scale_up.keys() & snapshot.services.keys()
+            self._unhelped_revisions |= {key: snapshot.services[key].revision for key in known}
+        self._pending_at_scale_up = Counter()
+
+
+def idle_nodes(snapshot: Snapshot, observed: Observed) -> Iterable[NodeRecord]:
+    """Yield the schedulable workers that have no volume data, and only global services' tasks."""
+    with_data = {pin.node_id for pin in snapshot.volume_pins.values() if not pin.export}
+    for node_id, record in snapshot.nodes.items():
+        if record.is_manager or node_id in with_data:
+            continue
+        if not accepts_new(snapshot, observed, node_id):
+            continue
+        assignment = snapshot.assignments.get(node_id)
+        tasks = assignment.tasks if assignment else ()
+        services = (snapshot.services.get(task.slot.service_key) for task in tasks)
+        if all(
+            service is not None and service.spec.mode.kind in GLOBAL_KINDS for service in services
+        ):
+            yield record
+
+
+def _describe_service(
+    snapshot: Snapshot,
+    key: ServiceKey,
+    waiting: Mapping[ServiceKey, int],
+    reasons: Mapping[ServiceKey, str],
+) -> dict[str, object]:
+    reservations = snapshot.services[key].spec.task.reservations
+    return {
+        "service": f"{key.project}/{key.service}",
+        "tasks": waiting[key],
+        "cpu_millis": reservations.cpu_millis,
+        "memory_bytes": reservations.memory_bytes,
+        "reason": reasons[key],
+    }
+
+
+def _describe_node(record: NodeRecord, observed: Observed) -> dict[str, object]:
+    node = observed.nodes.get(record.node_id)
+    address = node.info.advertise_address if node is not None and node.info is not None else ""
+    return {"name": record.name, "address": address, "labels": dict(record.labels)}

@@ -1,0 +1,203 @@
+"""Finds co-location groups: tasks that must share a node because they share local volumes.
+
+If A mounts v1, B mounts v2 and C mounts both, C can only run where A and B are. So the first task
+of each service names its group (`ColocationGroup`), and placement puts the group on one node that
+fits all its tasks, or on the node that already has some of the data. Data that is already spread
+over several nodes forms no group.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import takewhile
+
+from dray.model import GLOBAL_KINDS, ServiceKey, ServiceRevision, ServiceSpec, VolumeLoss
+from dray.names import NodeId
+from dray.scheduler.planning.placement.columns.request import ColocationGroup
+from dray.scheduler.planning.reconcile.actions import Action, CreateTask, MoveTask
+from dray.scheduler.planning.reconcile.data.volumes import (
+    external_pins,
+    first_task_node,
+    is_lost,
+    is_on_network,
+    local_pins,
+    nodes_with_network_data,
+    nodes_without_copy,
+    released_pins,
+    volume_keys,
+)
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+
+__all__ = ["ColocationGroups"]
+
+
+@dataclass(slots=True)
+class _VolumeGroup:
+    """Volumes that are connected by the services that mount them.
+
+    Attributes:
+        volumes: Their keys.
+        tasks: Number of tasks of each service that mounts one.
+        homes: Nodes that have some of the data.
+        among: Nodes that have their network data mounted, and no stale copy; None: any.
+    """
+
+    volumes: set[VolumeKey] = field(default_factory=set)
+    tasks: Counter[ServiceKey] = field(default_factory=Counter)
+    homes: set[NodeId] = field(default_factory=set)
+    among: frozenset[NodeId] | None = None
+
+
+class ColocationGroups:
+    """The co-location groups of a plan, computed per project on first use."""
+
+    def __init__(self, situation: PlanningContext, services: Sequence[ServiceKey]) -> None:
+        """Start with the plan's services, sorted; each project must be complete."""
+        self._situation = situation
+        self._services = services
+        self._by_project: dict[str, dict[VolumeKey, ColocationGroup]] = {}
+        self._mounted: dict[tuple[ServiceKey, ServiceRevision, int], frozenset[NodeId] | None] = {}
+
+    def named(self, actions: Iterable[Action]) -> Iterator[Action]:
+        """Yield the actions, adding the co-location group and allowed nodes to new tasks."""
+        for action in actions:
+            if not isinstance(action, CreateTask | MoveTask):
+                yield action
+                continue
+            among = self._nodes_with_network_data(action)
+            if action.among is not None:
+                among = action.among if among is None else among & action.among
+            is_unpinned = bool(action.pins) and action.pinned_to is None
+            household = self._group_of(action) if is_unpinned else None
+            if among is None and household is None:
+                yield action
+            else:
+                yield replace(action, household=household, among=among)
+
+    def _nodes_with_network_data(self, action: CreateTask | MoveTask) -> frozenset[NodeId] | None:
+        """Return the nodes that have mounted the network data of a task; None: it has none."""
+        service = action.slot.service_key
+        record = self._situation.snapshot.service_revision(service, action.service_revision)
+        if record is None or record.spec.mode.kind in GLOBAL_KINDS:
+            return None
+        has_slot_data = record.spec.task.container.placeholders
+        kind = (service, action.service_revision, action.slot.slot if has_slot_data else 0)
+        if kind not in self._mounted:
+            keys = volume_keys(self._situation, service, record.spec)
+            if has_slot_data:
+                keys += volume_keys(self._situation, service, record.spec, action.slot.slot)
+            self._mounted[kind] = nodes_with_network_data(self._situation, keys)
+        return self._mounted[kind]
+
+    def _group_of(self, action: CreateTask | MoveTask) -> ColocationGroup | None:
+        project = action.slot.project
+        if project not in self._by_project:
+            start = bisect_left(self._services, ServiceKey(project, ""))
+            services = takewhile(lambda key: key.project == project, self._services[start:])
+            self._by_project[project] = _find_groups(self._situation, services)
+        known = self._by_project[project]
+        group = next((known[volume] for volume in action.pins if volume in known), None)
+        if group is None or group.home is None or not is_lost(self._situation, group.home):
+            return group
+        spec = self._situation.snapshot.services[action.slot.service_key].spec
+        return None if spec.dray.volume_loss is VolumeLoss.ACCEPT else group
+
+
+def _find_groups(
+    situation: PlanningContext, services: Iterable[ServiceKey]
+) -> dict[VolumeKey, ColocationGroup]:
+    """Return a project's co-location groups by volume; a single task forms none."""
+    parts: dict[VolumeKey, _VolumeGroup] = {}
+    specs = {key: situation.snapshot.services[key].spec for key in services}
+    for key, spec in specs.items():
+        if spec.mode.kind not in GLOBAL_KINDS:  # each of their nodes has data of its own
+            for mounted, count, items in _mounted(situation, key, spec):
+                volumes = [volume for volume in mounted if not is_on_network(situation, volume)]
+                if not volumes:
+                    continue
+                pins = [*local_pins(situation, volumes), *external_pins(situation, key, spec)]
+                released = released_pins(situation, key, pins)
+                homes = _data_nodes(situation, pins, released, items)
+                if len(homes) <= 1:  # with data on several nodes it cannot run anyway
+                    among = nodes_with_network_data(situation, mounted)
+                    if released:
+                        empty = nodes_without_copy(situation, released)
+                        among = empty if among is None else among & empty
+                    _merge(
+                        parts,
+                        volumes,
+                        _VolumeGroup(set(volumes), Counter({key: count}), homes, among),
+                    )
+    groups: dict[VolumeKey, ColocationGroup] = {}
+    for part in {id(part): part for part in parts.values()}.values():
+        if len(part.homes) > 1 or (not part.homes and part.tasks.total() < 2):
+            continue
+        first = min(part.volumes)
+        tasks = tuple((key, specs[key], part.tasks[key]) for key in sorted(+part.tasks))
+        home = next(iter(part.homes), None)
+        household = ColocationGroup(f"{first.project}/{first.volume}", tasks, home, part.among)
+        groups.update(dict.fromkeys(part.volumes, household))
+    return groups
+
+
+def _mounted(
+    situation: PlanningContext, key: ServiceKey, spec: ServiceSpec
+) -> Iterator[tuple[list[VolumeKey], int, list[AssignedTask]]]:
+    """Yield the volumes that a service's tasks need on one node, their count, and the tasks.
+
+    Slots that have only per-slot data need not share a node.
+    """
+    held = situation.held.get(key, {})
+    all_tasks = [item for items in held.values() for item in items]
+    shared = volume_keys(situation, key, spec)
+    at_once = spec.mode.parallel_max or spec.mode.replicas
+    if not spec.task.container.placeholders:
+        yield shared, at_once, all_tasks
+        return
+    slots = range(1, spec.mode.replicas + 1)
+    per_slot = {slot: volume_keys(situation, key, spec, slot) for slot in slots}
+    if shared:
+        yield (
+            [*shared, *(volume for keys in per_slot.values() for volume in keys)],
+            at_once,
+            all_tasks,
+        )
+        return
+    for slot, volumes in per_slot.items():
+        yield volumes, 1, held.get(slot, [])
+
+
+def _data_nodes(
+    situation: PlanningContext,
+    pins: Sequence[VolumePin],
+    released: Sequence[VolumePin],
+    items: Iterable[AssignedTask],
+) -> set[NodeId]:
+    """Return the nodes with data of these tasks, or the one that gets it; not removed ones."""
+    kept = (pin.node_id for pin in pins if pin not in released)
+    nodes = {node_id for node_id in kept if situation.is_registered(node_id)}
+    first = None if pins else first_task_node(situation, items)
+    return nodes if first is None else {first}
+
+
+def _merge(
+    parts: dict[VolumeKey, _VolumeGroup], volumes: Sequence[VolumeKey], new: _VolumeGroup
+) -> None:
+    """Add tasks that mount these volumes, merging the groups that the volumes belong to."""
+    touched = [*{id(part): part for volume in volumes if (part := parts.get(volume))}.values(), new]
+    merged = max(touched, key=lambda part: len(part.volumes))
+    for part in touched:
+        if part is not merged:
+            merged.volumes |= part.volumes
+            merged.tasks += part.tasks
+            merged.homes |= part.homes
+            if part.among is not None:
+                merged.among = part.among if merged.among is None else merged.among & part.among
+            parts.update(dict.fromkeys(part.volumes, merged))
+    parts.update(dict.fromkeys(volumes, merged))

@@ -1,0 +1,246 @@
+"""Provides the planning context: queries about nodes, tasks and revisions for one plan.
+
+A `PlanningContext` holds the snapshot, the node reports, the time, and an index of the assigned
+tasks. It makes no decisions, and a query never answers yes when the state is unknown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from dray.model import (
+    JOB_KINDS,
+    TERMINAL_ATTEMPT_STATES,
+    AttemptReport,
+    AttemptState,
+    Availability,
+    NodeCondition,
+    ServiceKey,
+    ServiceRecord,
+    ServiceRevision,
+)
+from dray.names import IdFactory, NodeId, TaskId
+from dray.node_messages import GRANT_S
+from dray.scheduler.planning.reconcile.damage import damage_of
+from dray.scheduler.planning.reconcile.data.network_data import NetworkFileSystems
+from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, Observed
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
+from dray.scheduler.planning.reconcile.moves import leaving_tasks
+from dray.scheduler.store.core.snapshot import Snapshot
+
+__all__ = ["SINGLETON_MARGIN_S", "AssignedTask", "PlanningContext"]
+
+SINGLETON_MARGIN_S = GRANT_S + 2.0  # the minimum wait for a singleton; 2 s allow for clock drift
+ENGINE_GRACE_S = 10.0  # a restart of the Docker Engine takes less
+
+
+class PlanningContext:
+    """The input of one plan."""
+
+    def __init__(
+        self,
+        snapshot: Snapshot,
+        observed: Observed,
+        now_unix_s: float,
+        ids: IdFactory,
+        held: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]] | None = None,
+    ) -> None:
+        """Index the assignments, unless `held` already does."""
+        self.snapshot = snapshot
+        self.observed = observed
+        self.now_unix_s = now_unix_s
+        self.ids = ids
+        self.wake_at_unix_s: float | None = None
+        self.project = ""  # the one being planned; empty: none
+        self.timed: set[str] = set()
+        self.held = TaskIndex(snapshot) if held is None else held
+        self.damage = damage_of(snapshot)
+        self.network = NetworkFileSystems(observed)
+        self._equivalence_cache: dict[
+            tuple[ServiceKey, ServiceRevision, ServiceRevision], bool
+        ] = {}
+        self.leaving = leaving_tasks(snapshot.moves, self.held, self.has_ended)
+        self._runs: dict[ServiceKey, list[ServiceRecord]] | None = None
+
+    def wake_at(self, at_unix_s: float) -> None:
+        """Request the next plan of the project at that time at the latest."""
+        self.timed.add(self.project)
+        if self.wake_at_unix_s is None or at_unix_s < self.wake_at_unix_s:
+            self.wake_at_unix_s = at_unix_s
+
+    def has_passed(self, at_unix_s: float) -> bool:
+        """Return whether a time has come; if not, request a plan for then."""
+        if self.now_unix_s < at_unix_s:
+            self.wake_at(at_unix_s)
+        return self.now_unix_s >= at_unix_s
+
+    def new_task_id(self) -> TaskId:
+        """Return the id of a new task."""
+        return TaskId(self.ids.new())
+
+    # ---- nodes
+
+    def node(self, node_id: NodeId) -> NodeObservation | None:
+        """Return the reports of a node; None: it is unknown."""
+        return self.observed.nodes.get(node_id)
+
+    def node_name(self, node_id: NodeId) -> str:
+        """Return a node's name, or its id if it is not registered."""
+        record = self.snapshot.nodes.get(node_id)
+        return record.name if record else node_id
+
+    def is_registered(self, node_id: NodeId) -> bool:
+        """Return whether a node is registered; otherwise it was removed permanently."""
+        return node_id in self.snapshot.nodes
+
+    def is_down(self, node_id: NodeId) -> bool:
+        """Return whether a node is down."""
+        node = self.node(node_id)
+        return node is not None and node.condition is NodeCondition.DOWN
+
+    def failover_at(self, node_id: NodeId, service: ServiceKey) -> float | None:
+        """Return when a service stops waiting for a node; None: the node is not down."""
+        node = self.node(node_id)
+        if node is None or node.condition is not NodeCondition.DOWN:
+            return None
+        # The stored verdict survives a failover. A time in the future comes from a wrong clock.
+        verdict = self.snapshot.node_verdicts.get(node_id)
+        times = (node.since_unix_s, verdict.down_since_unix_s if verdict else node.since_unix_s)
+        since_unix_s = min((at_s for at_s in times if at_s <= self.now_unix_s), default=0.0)
+        record = self.snapshot.services.get(service)
+        if record is None or node.is_leaving:
+            return since_unix_s
+        delay_s = record.spec.dray.failover_delay_s
+        return since_unix_s + (
+            self.snapshot.cluster.failover_delay_s if delay_s is None else delay_s
+        )
+
+    def is_failover_due(self, node_id: NodeId, service: ServiceKey) -> bool:
+        """Return whether a node has been down for a service's failover delay."""
+        due_unix_s = self.failover_at(node_id, service)
+        return due_unix_s is not None and self.has_passed(due_unix_s)
+
+    def is_engine_unavailable(self, node_id: NodeId) -> bool:
+        """Return whether a node's Docker Engine has not responded for `ENGINE_GRACE_S`."""
+        node = self.node(node_id)
+        since_unix_s = node.engine_away_since_unix_s if node is not None else 0.0
+        return since_unix_s > 0 and self.has_passed(since_unix_s + ENGINE_GRACE_S)
+
+    def is_isolated(self, node_id: NodeId) -> bool:
+        """Return whether a node's peers cannot reach it."""
+        node = self.node(node_id)
+        return node is not None and node.condition is NodeCondition.ISOLATED
+
+    def is_drained(self, node_id: NodeId) -> bool:
+        """Return whether a node must be emptied: it is being drained, or is leaving."""
+        record, node = self.snapshot.nodes.get(node_id), self.node(node_id)
+        is_asked = record is not None and record.availability is Availability.DRAIN
+        return is_asked or (node is not None and node.is_leaving)
+
+    def accepts_new(self, node_id: NodeId) -> bool:
+        """Return whether a node may get new tasks."""
+        return accepts_new(self.snapshot, self.observed, node_id)
+
+    # ---- tasks
+
+    def attempt(self, item: AssignedTask) -> AttemptReport | None:
+        """Return the newest attempt of a task; None: unknown."""
+        return self.observed.attempts.get(item.task.task_id)
+
+    def is_given_up(self, item: AssignedTask, *, is_singleton: bool = False) -> bool:
+        """Return whether a task is lost with its node, which is down or was removed.
+
+        A task that should run is waited for during its service's failover delay.
+
+        A singleton is lost only when its last lease has expired, whatever happened to its node: a
+        node that was removed by force may have run it until then.
+        """
+        if self.is_registered(item.node_id):
+            if is_singleton:
+                return self.has_lapsed(item.node_id)
+            return self.is_down(item.node_id) and (
+                item.task.stop or self.is_failover_due(item.node_id, item.task.slot.service_key)
+            )
+        verdict = self.snapshot.node_verdicts.get(item.node_id)
+        if verdict is None or not is_singleton:
+            return True
+        return self.has_passed((verdict.down_since_unix_s or self.now_unix_s) + SINGLETON_MARGIN_S)
+
+    def has_lapsed(self, node_id: NodeId) -> bool:
+        """Return whether a node has been unreachable for so long that its singletons have stopped.
+
+        A node of an older release never stops them, even during its upgrade, so it must also be
+        down.
+        """
+        node = self.node(node_id)
+        if node is None or not node.has_lapsed:
+            return False
+        has_guard = node.info is None or node.info.guards_singletons
+        return has_guard or node.condition is NodeCondition.DOWN
+
+    def has_ended(self, item: AssignedTask, *, is_singleton: bool = False) -> bool:
+        """Return whether a task is lost, or its end was reported and its node will not restart it.
+
+        False if that is unknown.
+        """
+        return self.is_given_up(item, is_singleton=is_singleton) or self.has_reported_end(item)
+
+    def has_reported_end(self, item: AssignedTask) -> bool:
+        """Return whether a task's end was reported, and its node will not restart it."""
+        attempt = self.attempt(item)
+        if attempt is None or attempt.next_attempt_unix_s > 0:
+            return False
+        return attempt.state in TERMINAL_ATTEMPT_STATES
+
+    def serves(self, item: AssignedTask) -> bool:
+        """Return whether a task was reported as running and healthy, on a node that is up."""
+        return self.observed.serves(item.node_id, item.task.task_id)
+
+    # ---- revisions
+
+    def runs_of(self, job: ServiceKey) -> list[ServiceRecord]:
+        """Return the unfinished runs of a job."""
+        if self._runs is None:  # built lazily, so only clusters with such jobs pay for it
+            self._runs = {}
+            for key, record in self.snapshot.services.items():
+                if (run := record.spec.dray.run) is not None:
+                    self._runs.setdefault(ServiceKey(key.project, run.job), []).append(record)
+        return self._runs.get(job, [])
+
+    def are_revisions_equivalent(
+        self, service: ServiceKey, one: ServiceRevision, other: ServiceRevision
+    ) -> bool:
+        """Return whether two revisions are equivalent, so that an update replaces no task.
+
+        False if a revision is no longer kept.
+        """
+        if one == other:
+            return True
+        key = (service, min(one, other), max(one, other))
+        if key not in self._equivalence_cache:
+            find = self.snapshot.service_revision
+            a, b = find(service, one), find(service, other)
+            self._equivalence_cache[key] = (
+                a is not None and b is not None and b.spec.keeps_tasks_of(a.spec)
+            )
+        return self._equivalence_cache[key]
+
+    def matches_revision(self, item: AssignedTask, revision: ServiceRevision) -> bool:
+        """Return whether a task need not be replaced by one of that revision.
+
+        A task that an earlier restart policy left exited is replaced if the new policy restarts it.
+        """
+        service, task_revision = item.task.slot.service_key, item.task.service_revision
+        if task_revision == revision:
+            return True
+        if not self.are_revisions_equivalent(service, task_revision, revision):
+            return False
+        attempt, record = self.attempt(item), self.snapshot.service_revision(service, revision)
+        if attempt is None or record is None or not self.has_reported_end(item):
+            return True
+        is_success = attempt.state is AttemptState.COMPLETED
+        has_exited = is_success or attempt.state is AttemptState.FAILED
+        is_job = record.spec.mode.kind in JOB_KINDS
+        rule = record.spec.task.restart
+        return is_job or not has_exited or not rule.always_restarts(is_success=is_success)

@@ -1,0 +1,217 @@
+"""Generates cluster events for task failures, rolling updates and failed jobs.
+
+It covers tasks that failed, are in a crash loop, were rejected by the engine, or cannot pull their
+image; updates that were paused or rolled back; and failed jobs. Each event includes the node's
+message, which ends with the log tail. So that a crash loop does not drown out other events, tasks
+of one service with the same problem share one event, repeated with exponential backoff.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from dray.crash_loops import CRASH_LOOP_RUNS
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    EventKind,
+    EventLevel,
+    Health,
+    ServiceKey,
+    SlotKey,
+)
+from dray.names import TaskId, slot_name
+from dray.scheduler.api.core.events import EventDraft
+from dray.scheduler.planning.reconcile import subject_of
+from dray.scheduler.planning.round.volume_events import volume_events
+from dray.scheduler.planning.scaling.events import scaling_events
+from dray.scheduler.store.core.records import RolloutVerdict
+from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
+from dray.sharded_map import changed_keys
+from dray.views import RolloutState
+
+__all__ = [
+    "REPEAT_BACKOFF_INITIAL_S",
+    "REPEAT_BACKOFF_MAX_S",
+    "TaskFailureEvents",
+    "verdict_events",
+]
+
+REPEAT_BACKOFF_INITIAL_S: Final = 30.0  # before the same problem of a service is reported again
+REPEAT_BACKOFF_MAX_S: Final = 3_600.0
+TRACKED_FAILURES_MAX: Final = 10_000  # the oldest are dropped
+_NO_REPORTS: Mapping[TaskId, AttemptReport] = {}
+
+
+class _Problem(enum.Enum):
+    """The kinds of task problem; the value is the event's reason."""
+
+    FAILED = "task failed"
+    REJECTED = "task refused"
+    IMAGE = "image not pulled"
+    UNHEALTHY = "task unhealthy"
+    CRASH_LOOP = "crash loop"
+
+
+_PHRASES: Final[Mapping[_Problem, str]] = {
+    _Problem.FAILED: "failed",
+    _Problem.REJECTED: "was refused by the engine",
+    _Problem.IMAGE: "has no image yet",
+    _Problem.UNHEALTHY: "is unhealthy",
+    _Problem.CRASH_LOOP: "is in a crash loop",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class _Reported:
+    """When a problem was last reported (monotonic clock), and the delay before the next report."""
+
+    at_s: float
+    pause_s: float
+
+
+class TaskFailureEvents:
+    """Turns task problems into rate-limited events, during one leader term."""
+
+    def __init__(self) -> None:
+        """Start with no history, so that problems in nodes' first reports are reported too."""
+        self._before: Mapping[TaskId, AttemptReport] = _NO_REPORTS
+        self._reported: dict[tuple[ServiceKey, _Problem], _Reported] = {}
+
+    def events(
+        self,
+        attempts: Mapping[TaskId, AttemptReport],
+        slot_of: Callable[[TaskId], SlotKey | None],
+        now_s: float,
+    ) -> Iterator[EventDraft]:
+        """Yield events for the problems that appeared since the last call.
+
+        Args:
+            attempts: The newest attempts, as nodes reported them.
+            slot_of: Returns the slot of a task; None: it is no longer assigned.
+            now_s: Monotonic clock.
+        """
+        before, self._before = self._before, attempts
+        grouped: dict[tuple[ServiceKey, _Problem], list[tuple[SlotKey, AttemptReport]]] = {}
+        for task_id in changed_keys(before, attempts):
+            report = attempts.get(task_id)
+            if report is None:
+                continue
+            for kind in _problems_of(report):
+                if _is_known(before.get(task_id), report, kind):
+                    continue
+                if (slot := slot_of(task_id)) is not None:
+                    grouped.setdefault((slot.service_key, kind), []).append((slot, report))
+        for (service, kind), members in grouped.items():
+            if self._is_due(service, kind, now_s):
+                yield _event(kind, members)
+
+    def _is_due(self, service: ServiceKey, kind: _Problem, now_s: float) -> bool:
+        """Return whether a problem should be reported now, and if so record that it was."""
+        last = self._reported.pop((service, kind), None)
+        if last is None or now_s >= last.at_s + 2 * REPEAT_BACKOFF_MAX_S:
+            fresh = _Reported(now_s, REPEAT_BACKOFF_INITIAL_S)
+        elif now_s >= last.at_s + last.pause_s:
+            fresh = _Reported(now_s, min(2 * last.pause_s, REPEAT_BACKOFF_MAX_S))
+        else:
+            self._reported[service, kind] = last
+            return False
+        while len(self._reported) >= TRACKED_FAILURES_MAX:
+            del self._reported[next(iter(self._reported))]
+        self._reported[service, kind] = fresh
+        return True
+
+
+def _problems_of(report: AttemptReport) -> tuple[_Problem, ...]:
+    """Return a task's problems; a crash loop is reported when one of its containers exits."""
+    kind = _state_problem(report)
+    kinds = () if kind is None else (kind,)
+    is_loop = len(report.short_runs_s) >= CRASH_LOOP_RUNS and report.next_attempt_unix_s > 0
+    return (*kinds, _Problem.CRASH_LOOP) if is_loop else kinds
+
+
+def _state_problem(report: AttemptReport) -> _Problem | None:
+    """Return the problem that a task's state indicates, or None."""
+    match report.state:
+        case AttemptState.FAILED:
+            return _Problem.FAILED
+        case AttemptState.REJECTED:
+            return _Problem.REJECTED
+        case AttemptState.PULLING if report.reason:
+            return _Problem.IMAGE
+        case AttemptState.RUNNING if report.health is Health.UNHEALTHY:
+            return _Problem.UNHEALTHY
+        case _:
+            return None
+
+
+def _is_known(last: AttemptReport | None, now: AttemptReport, kind: _Problem) -> bool:
+    """Return whether the previous report had the same problem in the same attempt."""
+    return last is not None and last.attempt == now.attempt and kind in _problems_of(last)
+
+
+def _event(kind: _Problem, members: list[tuple[SlotKey, AttemptReport]]) -> EventDraft:
+    """Return one event for the tasks of a service that have the same problem."""
+    slot, report = min(members, key=lambda member: member[0])
+    subject = f"{slot.project}/{slot_name(slot.service, slot.slot)}"
+    more = f" and {len(members) - 1} more" if len(members) > 1 else ""
+    again = f" at attempt {report.attempt}" if report.attempt > 1 else ""
+    code = "" if report.exit_code is None else f"exit code {report.exit_code}"
+    detail = report.reason if code in report.reason else f"{code}: {report.reason}".strip(": ")
+    message = f"{subject}{more} {_PHRASES[kind]}{again}" + (f": {detail}" if detail else "")
+    fields = (("attempt", str(report.attempt)), ("task_id", report.task_id))
+    return EventDraft(EventKind.TASK, EventLevel.WARNING, subject, message, kind.value, fields)
+
+
+def verdict_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
+    """Yield events of updates that ended, failed jobs, scaled services and replaced volumes."""
+    yield from scaling_events(before, after)
+    yield from volume_events(before, after)
+    for key in sorted(differing_keys(before.rollouts, after.rollouts)):
+        known, rollout = before.rollouts.get(key), after.rollouts.get(key)
+        if rollout is not None and (known is None or known.state is not rollout.state):
+            yield from _rollout_event(rollout)
+        if rollout is not None and _canary_share(rollout) not in (None, _canary_share(known)):
+            subject = subject_of(rollout.service)
+            share = f"gets {_canary_share(rollout)} % of the traffic"
+            message = f"revision {rollout.to_revision} of {subject} {share}"
+            yield EventDraft(EventKind.ROLLOUT, EventLevel.INFO, subject, message, "traffic moved")
+    for slot in sorted(differing_keys(before.job_verdicts, after.job_verdicts)):
+        verdict = after.job_verdicts.get(slot)
+        record = after.services.get(slot.service_key)
+        if verdict is None or not verdict.exit_code or (record and record.spec.dray.run):
+            continue  # `run_events` covers job runs
+        subject = f"{slot.project}/{slot_name(slot.service, slot.slot)}"
+        detail = verdict.reason or f"exit code {verdict.exit_code}"
+        message = f"job {subject} has failed: {detail}"
+        yield EventDraft(EventKind.JOB, EventLevel.WARNING, subject, message, "job failed")
+
+
+def _canary_share(rollout: RolloutVerdict | None) -> int | None:
+    """Return the new revision's share of traffic in a running canary update, or None."""
+    if rollout is None or rollout.canary is None or rollout.state is not RolloutState.RUNNING:
+        return None
+    return rollout.canary.share
+
+
+def _rollout_event(rollout: RolloutVerdict) -> Iterator[EventDraft]:
+    subject = subject_of(rollout.service)
+    update = f"the update of {subject} to revision {rollout.to_revision}"
+    back = "is being rolled back"
+    event = {
+        RolloutState.PAUSED: (f"{update} was stopped", EventLevel.WARNING, "update stopped"),
+        RolloutState.ROLLING_BACK: (f"{update} {back}", EventLevel.WARNING, "reverted"),
+        RolloutState.ROLLED_BACK: (
+            f"{subject} runs revision {rollout.from_revision} again",
+            EventLevel.INFO,
+            "rolled back",
+        ),
+        RolloutState.COMPLETED: (f"{update} is complete", EventLevel.INFO, "update complete"),
+    }.get(rollout.state)
+    if event is not None:
+        message, level, reason = event
+        text = f"{message}: {rollout.message}" if rollout.message else message
+        yield EventDraft(EventKind.ROLLOUT, level, subject, text, reason)

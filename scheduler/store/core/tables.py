@@ -1,0 +1,430 @@
+"""Applies store changes to in-memory tables and produces immutable `Snapshot`s of them.
+
+A `StoreTables` holds one table for each mapping of `Snapshot`, and a change updates only its entry.
+Tables are copy-on-write, so a snapshot costs a copy of the tables that changed since the last one
+(10,000
+entries: 0.1 ms).
+
+A project change that is too large for one transaction is staged (`staging`): its writes are stored
+first, without effect, and all take effect at the revision at which a `PendingRecord` names them.
+From then on they are in the snapshot, even before they are written to their final keys.
+
+An unreadable value appears only in the table `damaged`, so that one project or node does not block
+the others. Planners and writers must check it: absent is not the same as damaged.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from dray.errors import DrayError
+from dray.model import (
+    Assignment,
+    Availability,
+    ClusterRecord,
+    GossipKey,
+    NodeRecord,
+    ServiceKey,
+    ServiceRecord,
+    ServiceRevision,
+    SlotKey,
+    StoreRevision,
+)
+from dray.names import NodeId, SchedulerId
+from dray.scheduler.nodes.core.subnets import subnet_of
+from dray.scheduler.store.core.codec import DamagedValue, Stored, decode
+from dray.scheduler.store.core.keys import Kind, ParsedKey, parse_key
+from dray.scheduler.store.core.records import (
+    AuthorityRecord,
+    KeyringRecord,
+    LeaderRecord,
+    MoveRecord,
+    MovesRecord,
+    PendingRecord,
+    RebalancingRecord,
+    SealingRecord,
+    StagedRecord,
+    StagedWrite,
+)
+from dray.scheduler.store.core.shared_environments import reference_of, with_environment
+from dray.scheduler.store.core.snapshot import Leader, Snapshot, VolumeKey
+from dray.scheduler.store.interface import Change, Item
+
+__all__ = ["DecodedChange", "StoreTables", "decode_change"]
+
+
+@dataclass(frozen=True, slots=True)
+class DecodedChange:
+    """A change with its key parsed and its value decoded.
+
+    Attributes:
+        key: The parsed key.
+        name: The key as stored.
+        item: The item; None: it was deleted.
+        value: Its value; None: it was deleted, or the value is not kept in memory.
+        staged: The changes that a part of a staged change will make.
+        damage: Why the value cannot be read; empty: it can.
+    """
+
+    key: ParsedKey
+    name: str
+    item: Item | None
+    value: Stored | None = None
+    staged: tuple[DecodedChange, ...] = ()
+    damage: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class _TableMapping:
+    """Maps one kind of key to its table, its key in that table, and the value to keep."""
+
+    table: str
+    key: Callable[[tuple[str, ...]], object]
+    value: Callable[[Any], object] = lambda value: value
+
+
+def _service(parts: tuple[str, ...]) -> ServiceKey:
+    return ServiceKey(parts[0], parts[1])
+
+
+_TABLE_MAPPINGS: Final[dict[Kind, _TableMapping]] = {
+    Kind.SERVICE: _TableMapping("services", _service),
+    Kind.REVISION: _TableMapping(
+        "revisions", lambda parts: (_service(parts), ServiceRevision(int(parts[2])))
+    ),
+    Kind.NODE: _TableMapping("nodes", lambda parts: NodeId(parts[0])),
+    Kind.ASSIGNMENT: _TableMapping("assignments", lambda parts: NodeId(parts[0])),
+    Kind.VOLUME: _TableMapping("volume_pins", lambda parts: VolumeKey(parts[0], parts[1])),
+    Kind.JOB: _TableMapping(
+        "job_verdicts", lambda parts: SlotKey(parts[0], parts[1], int(parts[2]))
+    ),
+    Kind.ROLLOUT: _TableMapping("rollouts", _service),
+    Kind.PROJECT: _TableMapping("projects", lambda parts: parts[0]),
+    Kind.SCHEDULER: _TableMapping("schedulers", lambda parts: SchedulerId(parts[0])),
+    Kind.NODE_NAME: _TableMapping("node_names", lambda parts: parts[0], NodeId),
+    Kind.SUBNET: _TableMapping("subnets", lambda parts: int(parts[0]), NodeId),
+    Kind.VIP: _TableMapping(
+        "vips", lambda parts: parts[0], lambda text: ServiceKey(*text.split("/", 1))
+    ),
+    Kind.NODE_VERDICT: _TableMapping("node_verdicts", lambda parts: NodeId(parts[0])),
+    Kind.CRON: _TableMapping("cron_verdicts", _service),
+    Kind.SCALING: _TableMapping("scalings", _service),
+    Kind.RUN: _TableMapping("run_verdicts", lambda parts: (_service(parts), int(parts[2]))),
+    Kind.EVENT: _TableMapping("events", lambda parts: int(parts[0]), lambda batch: batch.events),
+    Kind.PENDING: _TableMapping("pending", lambda parts: parts[0]),
+    Kind.TOKEN: _TableMapping("tokens", lambda parts: parts[0]),
+    Kind.USER: _TableMapping("users", lambda parts: parts[0]),
+    Kind.INGRESS_KEY: _TableMapping("ingress_keys", lambda parts: parts[0]),
+}
+_TABLES: Final = (
+    "contents",
+    "damaged",
+    "environments",
+    "environment_keys",
+    "mod_revisions",
+    "sealed_by",
+    *(row.table for row in _TABLE_MAPPINGS.values()),
+)
+
+
+# Without these records nothing works, so damage to them is raised.
+_REQUIRED_KINDS: Final = frozenset({Kind.CLUSTER, Kind.KEYRING, Kind.AUTHORITY})
+_DECODE_ERRORS: Final = (DrayError, AssertionError, LookupError, TypeError, ValueError)
+
+
+def decode_change(change: Change) -> DecodedChange | None:
+    """Return a change decoded; None for a key that this version of dray does not know.
+
+    Raises:
+        DamagedValue: The cluster record, the keyring or the CA record cannot be read.
+    """
+    key = parse_key(change.key)
+    if key is None:
+        return None
+    if change.item is None or key.kind is Kind.REQUEST:
+        return DecodedChange(key, change.key, change.item)
+    try:
+        return _decode_item(key, change.item)
+    except _DECODE_ERRORS as error:
+        if key.kind in _REQUIRED_KINDS:
+            raise
+        damage = str(error) or type(error).__name__
+        return DecodedChange(key, change.key, change.item, damage=damage)
+
+
+def _decode_item(key: ParsedKey, item: Item) -> DecodedChange | None:
+    decoded = decode(item)
+    if decoded is None:
+        return None
+    value = decoded[1]
+    if isinstance(value, Assignment) and value.node_id != key.parts[0]:
+        raise DamagedValue(f"{item.key} holds the assignment of node {value.node_id}")
+    if isinstance(value, StagedRecord):
+        changes = (decode_change(_staged_change(write, item)) for write in value.writes)
+        staged = tuple(change for change in changes if change is not None)
+        return DecodedChange(key, item.key, item, None, staged)
+    if (row := _TABLE_MAPPINGS.get(key.kind)) is not None:
+        row.key(key.parts), row.value(value)  # an error in either also counts as damage
+    return DecodedChange(key, item.key, item, value)
+
+
+def _staged_change(write: StagedWrite, part: Item) -> Change:
+    """Return the change that a staged write makes, provisionally at its part's revision."""
+    if write.value is None:
+        return Change(write.key, None)
+    item = Item(write.key, write.value, part.mod_revision, part.mod_revision)
+    return Change(write.key, item)
+
+
+class StoreTables:
+    """The store's content as in-memory tables, updated incrementally."""
+
+    def __init__(self) -> None:
+        """Start with nothing."""
+        self._tables: dict[str, dict[Any, Any]] = {name: {} for name in _TABLES}
+        self._shared: set[str] = set()
+        self._cluster: ClusterRecord | None = None
+        self._keyring: tuple[GossipKey, ...] = ()
+        self._leader: Leader | None = None
+        self._authority: AuthorityRecord | None = None
+        self._sealing: SealingRecord | None = None
+        self._moving: MoveRecord | None = None
+        self._rebalancing: RebalancingRecord | None = None
+        self._moves: MovesRecord | None = None
+        self._snapshot: Snapshot | None = None
+        self._staged: dict[
+            str, dict[str, tuple[DecodedChange, ...]]
+        ] = {}  # by change, then by part
+        self._damaged_nodes: set[NodeId] = set()  # whose records are damaged
+        self._autoscaled: dict[ServiceKey, ServiceRecord] = {}  # autoscaled services as stored
+
+    @property
+    def has_cluster(self) -> bool:
+        """Whether the cluster's record exists: `dray init` was run."""
+        return self._cluster is not None
+
+    def apply(self, changes: Iterable[DecodedChange]) -> None:
+        """Apply the changes of one revision, or of a listing."""
+        self._snapshot = None
+        begun: list[DecodedChange] = []
+        for change in changes:
+            self._apply(change)
+            if isinstance(change.value, PendingRecord):
+                begun.append(change)
+        for change in begun:  # last: a listing may already contain some of its writes
+            self._apply_staged(change)
+        if self._damaged_nodes and self._cluster is not None:
+            placeholders = {
+                node_id: self._placeholder_node(node_id, self._cluster)
+                for node_id in self._damaged_nodes
+            }
+            self._writable_table("nodes").update(placeholders)
+
+    def _apply(self, change: DecodedChange) -> None:
+        """Apply one change; an unreadable value leaves its table and is noted as damaged."""
+        self._record_revision(change)
+        if change.damage:
+            self._writable_table("damaged")[change.name] = change.damage
+        elif change.name in self._tables["damaged"]:
+            del self._writable_table("damaged")[change.name]
+        if change.key.kind is Kind.NODE:
+            update = self._damaged_nodes.add if change.damage else self._damaged_nodes.discard
+            update(NodeId(change.key.parts[0]))
+        if change.damage:
+            with contextlib.suppress(ValueError):  # the key itself is malformed
+                self._update_tables(dataclasses.replace(change, item=None, value=None))
+        else:
+            self._update_tables(change)
+
+    def _placeholder_node(self, node_id: NodeId, cluster: ClusterRecord) -> NodeRecord:
+        """Return a paused placeholder for a damaged node record, so it does not look removed."""
+        names = (name for name, owner in self._tables["node_names"].items() if owner == node_id)
+        numbers = (index for index, owner in self._tables["subnets"].items() if owner == node_id)
+        number = next(numbers, None)
+        return NodeRecord(
+            node_id,
+            cluster.cluster_id,
+            next(names, node_id),
+            "" if number is None else subnet_of(cluster, number),
+            availability=Availability.PAUSE,
+        )
+
+    def _update_tables(self, change: DecodedChange) -> None:
+        match change.key.kind:
+            case Kind.CLUSTER:
+                assert change.value is None or isinstance(change.value, ClusterRecord)
+                self._cluster = change.value
+            case Kind.KEYRING:
+                record = change.value
+                self._keyring = record.keys if isinstance(record, KeyringRecord) else ()
+            case Kind.LEADER:
+                self._leader = _leader(change)
+            case Kind.AUTHORITY:
+                assert change.value is None or isinstance(change.value, AuthorityRecord)
+                self._authority = change.value
+            case Kind.SEALING:
+                assert change.value is None or isinstance(change.value, SealingRecord)
+                self._sealing = change.value
+            case Kind.MOVING:
+                assert change.value is None or isinstance(change.value, MoveRecord)
+                self._moving = change.value
+            case Kind.REBALANCING:
+                assert change.value is None or isinstance(change.value, RebalancingRecord)
+                self._rebalancing = change.value
+            case Kind.MOVES:
+                assert change.value is None or isinstance(change.value, MovesRecord)
+                self._moves = change.value
+            case Kind.REQUEST | Kind.PORTS:
+                pass
+            case Kind.CONTENT:
+                self._set("contents", change.name, change, lambda record: record.ref)
+                self._set("sealed_by", change.name, change, lambda record: record.sealed_by)
+            case Kind.ENVIRONMENT:
+                self._set("environments", change.name, change, lambda record: record.variables)
+            case Kind.STAGED:
+                self._stage(change)
+            case Kind.SERVICE | Kind.REVISION:
+                self._set_service(change)
+            case Kind.SCALING:
+                key = _service(change.key.parts)
+                self._set("scalings", key, change, lambda verdict: verdict)
+                self._apply_scaling(key)
+            case kind:
+                if kind is Kind.INGRESS_KEY:
+                    self._set("sealed_by", change.name, change, lambda record: record.sealed_by)
+                row = _TABLE_MAPPINGS[kind]
+                self._set(row.table, row.key(change.key.parts), change, row.value)
+
+    def _stage(self, change: DecodedChange) -> None:
+        """Keep a part of a staged change, or drop one that was applied or abandoned."""
+        change_id, part = change.key.parts
+        parts = self._staged.setdefault(change_id, {})
+        if change.item is None:
+            parts.pop(part, None)
+        else:
+            parts[part] = change.staged
+        if not parts:
+            del self._staged[change_id]
+
+    def _apply_staged(self, pending: DecodedChange) -> None:
+        """Apply the writes of a staged change, at the revision that named it."""
+        assert isinstance(pending.value, PendingRecord)
+        assert pending.item is not None
+        revision = pending.item.mod_revision
+        for staged in self._staged.get(pending.value.change_id, {}).values():
+            for change in staged:
+                item = change.item and dataclasses.replace(change.item, mod_revision=revision)
+                self._apply(dataclasses.replace(change, item=item))
+
+    def _set_service(self, change: DecodedChange) -> None:
+        """Apply a change of a service's revision, with its environment wherever that is stored."""
+        row = _TABLE_MAPPINGS[change.key.kind]
+        key = row.key(change.key.parts)
+        record = change.value
+        environment_key = reference_of(record) if isinstance(record, ServiceRecord) else None
+        if environment_key is not None:
+            assert isinstance(record, ServiceRecord)
+            variables = self._tables["environments"].get(environment_key)
+            if variables is None:
+                damage = f"its environment is missing: {environment_key}"
+                self._apply(dataclasses.replace(change, value=None, damage=damage))
+                return
+            record = with_environment(record, variables)
+            if self._tables["environment_keys"].get(change.name) != environment_key:
+                self._writable_table("environment_keys")[change.name] = environment_key
+        elif change.name in self._tables["environment_keys"]:
+            del self._writable_table("environment_keys")[change.name]
+        if record is not None and self._stored_record(row.table, key) == record:
+            return  # a staged write reached its key; the table already has it
+        self._set(row.table, key, dataclasses.replace(change, value=record), row.value)
+        if change.key.kind is Kind.SERVICE:
+            service = _service(change.key.parts)
+            self._autoscaled.pop(service, None)
+            if isinstance(record, ServiceRecord) and record.spec.dray.autoscale is not None:
+                self._autoscaled[service] = record
+                self._apply_scaling(service)
+
+    def _stored_record(self, table: str, key: Any) -> object:
+        """Return a service's revision as it was stored."""
+        return self._autoscaled.get(key) or self._tables[table].get(key)
+
+    def _apply_scaling(self, key: ServiceKey) -> None:
+        """Apply the autoscaler's replica count to a service, if it is for this revision."""
+        record, verdict = self._autoscaled.get(key), self._tables["scalings"].get(key)
+        if record is None:
+            return
+        if verdict is not None and verdict.service_revision == record.revision:
+            record = dataclasses.replace(record, spec=record.spec.scaled(verdict.replicas))
+        self._writable_table("services")[key] = record
+
+    def snapshot(self, revision: StoreRevision) -> Snapshot:
+        """Return an immutable snapshot of the current state.
+
+        Args:
+            revision: The store revision that the tables are at.
+        """
+        assert self._cluster is not None, "no cluster record"
+        if self._snapshot is not None and self._snapshot.revision == revision:
+            return self._snapshot
+        self._shared = set(_TABLES)
+        self._snapshot = Snapshot(
+            cluster=self._cluster,
+            revision=revision,
+            keyring=self._keyring,
+            leader=self._leader,
+            authority=self._authority,
+            sealing=self._sealing,
+            moving=self._moving,
+            rebalancing=self._rebalancing,
+            moves=self._moves,
+            **self._tables,
+        )
+        return self._snapshot
+
+    def _record_revision(self, change: DecodedChange) -> None:
+        table = self._writable_table("mod_revisions")
+        if change.item is None:
+            table.pop(change.name, None)
+        else:
+            table[change.name] = change.item.mod_revision
+
+    def _set(
+        self, name: str, key: object, change: DecodedChange, value_of: Callable[[Any], object]
+    ) -> None:
+        table = self._writable_table(name)
+        if change.item is None:
+            table.pop(key, None)
+        else:
+            table[key] = value_of(change.value)
+
+    def _writable_table(self, name: str) -> dict[Any, Any]:
+        """Return a table for writing, copied if a snapshot shares it."""
+        if name in self._shared:
+            self._shared.discard(name)
+            self._tables[name] = self._tables[name].copy()
+        return self._tables[name]
+
+
+def _leader(change: DecodedChange) -> Leader | None:
+    if change.item is None:
+        return None
+    assert isinstance(change.value, LeaderRecord)
+    return Leader(change.value, change.item.create_revision)
+
+
+assert {field.name for field in dataclasses.fields(Snapshot)} == {
+    "cluster",
+    "revision",
+    "keyring",
+    "leader",
+    "authority",
+    "sealing",
+    "moving",
+    "rebalancing",
+    "moves",
+    *_TABLES,
+}, "a part of Snapshot has no table"

@@ -1,0 +1,31 @@
+"""A shutdown of the machine is told apart from a stop of the daemon."""
+
+from __future__ import annotations
+
+import pytest
+
+from dray.node.host_shutdown import HostShutdown, parse_shutdown_job
+
+REBOOT = """\
+1217 dray-node.service     stop    running
+1301 systemd-reboot.service start   waiting
+1300 reboot.target         start   waiting
+1296 docker.service        stop    waiting
+"""
+
+
+@pytest.mark.parametrize(
+    ("jobs", "stop"),
+    [
+        (REBOOT, HostShutdown.RESTART),
+        (REBOOT.replace("reboot", "kexec"), HostShutdown.RESTART),
+        (REBOOT.replace("reboot", "poweroff"), HostShutdown.OFF),
+        ("1217 dray-node.service restart running\n", None),
+        ("1217 reboot.target stop waiting\n", None),
+        ("", None),
+    ],
+    ids=["reboot", "kexec", "power off", "restart of the daemon", "called off", "no job"],
+)
+def test_jobs_of_systemd(jobs: str, stop: HostShutdown | None) -> None:
+    """Only what systemd starts on its way down means that the machine goes down."""
+    assert parse_shutdown_job(jobs) is stop

@@ -1,0 +1,89 @@
+"""The network follows peers and configuration, and misses no change."""
+
+import asyncio
+import contextlib
+
+from dray.clock import ManualClock
+from dray.errors import Unavailable
+from dray.log import get_logger
+from dray.node.network_reconciler import PASS_INTERVAL_S, RETRY_INTERVAL_S, NetworkReconciler
+from tests.contract.facts.builders import member
+from tests.unit.node.made_views import Gossip
+
+
+class Machine:
+    """Is kept. What is wanted of it is a word for the configuration, and the number of members."""
+
+    def __init__(self):
+        """Begin with two members."""
+        self.gossip, self.clock = Gossip(), ManualClock()
+        self.keeper = NetworkReconciler(self.clock, get_logger("test"))
+        self.config, self.refused = "first", set()
+        self.looks, self.made = 0, []
+
+    def configure(self, config):
+        """Give the node another configuration."""
+        self.config = config
+        self.keeper.reconfigured()
+
+    def wanted_by(self, view):
+        """Count the look."""
+        self.looks += 1
+        return self.config, len(list(view.members()))
+
+    async def ensure(self, wanted):
+        """Take a second."""
+        self.made.append(wanted)
+        await self.clock.sleep(1.0)
+        if wanted[0] in self.refused:
+            raise Unavailable("the engine is away")
+
+
+@contextlib.asynccontextmanager
+async def kept():
+    """Give a machine whose first network is made."""
+    made = Machine()
+    running = asyncio.create_task(made.keeper.run(made.gossip, made.wanted_by, made.ensure))
+    await made.clock.advance(5.0)
+    yield made
+    running.cancel()
+
+
+async def test_a_new_peer_is_taken_at_once():
+    """After a calm nothing is waited for."""
+    async with kept() as machine:
+        machine.gossip.store.put_member(member("c"))
+        await machine.gossip.tell()
+        await machine.clock.advance(0.0)
+        assert machine.made == [("first", 2), ("first", 3)]
+
+
+async def test_a_rollout_costs_few_looks():
+    """Each look goes through all members, and endpoints are nothing to the network's peers."""
+    async with kept() as machine:
+        for slot in range(1, 101):
+            await machine.gossip.publish("a", slot)
+            await machine.clock.advance(0.01)
+        assert machine.looks <= 2 + 1.0 / PASS_INTERVAL_S
+        assert machine.made == [("first", 2)]
+
+
+async def test_a_configuration_that_comes_meanwhile_is_made_too():
+    """No news of gossip has to follow it."""
+    async with kept() as machine:
+        machine.configure("second")
+        await machine.clock.advance(0.5)
+        machine.configure("third")
+        await machine.clock.advance(5.0)
+        assert [config for config, _ in machine.made] == ["first", "second", "third"]
+
+
+async def test_what_was_half_made_is_made_anew():
+    """Also if what is wanted by then was there before."""
+    async with kept() as machine:
+        machine.refused = {"second"}
+        machine.configure("second")
+        await machine.clock.advance(1.5 + RETRY_INTERVAL_S)
+        machine.configure("first")
+        await machine.clock.advance(10.0)
+        assert [config for config, _ in machine.made] == ["first", "second", "second", "first"]

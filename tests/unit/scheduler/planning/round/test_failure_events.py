@@ -1,0 +1,128 @@
+"""Troubles of tasks become events, and a crash loop does not hide others."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    EventKind,
+    EventLevel,
+    Health,
+    ServiceRevision,
+    SlotKey,
+)
+from dray.names import TaskId
+from dray.scheduler.api.core.events import EventDraft
+from dray.scheduler.planning.round.failure_events import TaskFailureEvents, verdict_events
+from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
+from dray.views import RolloutState
+from tests.builders import a_key, a_slot, a_snapshot, task_id
+
+SLOTS: dict[TaskId, SlotKey] = {task_id(number): a_slot(number) for number in range(1, 101)}
+
+
+def a_report(number: int, state: AttemptState, attempt: int = 1, **more: object) -> AttemptReport:
+    """Return what a node says of a task."""
+    return AttemptReport(task_id(number), attempt, state, **more)  # type: ignore[arg-type]
+
+
+def told(
+    troubles: TaskFailureEvents, *reports: AttemptReport, now_s: float = 0.0
+) -> list[EventDraft]:
+    """Return the events of a round in which these are the newest attempts."""
+    return list(troubles.events({each.task_id: each for each in reports}, SLOTS.get, now_s))
+
+
+@pytest.mark.parametrize(
+    ("report", "message"),
+    [
+        (
+            a_report(1, AttemptState.FAILED, exit_code=3, reason="exit code 3: no such table"),
+            "shop/web.1 failed: exit code 3: no such table",
+        ),
+        (
+            a_report(1, AttemptState.FAILED, 2, exit_code=137, reason="killed"),
+            "shop/web.1 failed at attempt 2: exit code 137: killed",
+        ),
+        (
+            a_report(1, AttemptState.REJECTED, reason="no such runtime"),
+            "shop/web.1 was refused by the engine: no such runtime",
+        ),
+        (
+            a_report(1, AttemptState.PULLING, reason="manifest unknown"),
+            "shop/web.1 has no image yet: manifest unknown",
+        ),
+        (
+            a_report(1, AttemptState.RUNNING, health=Health.UNHEALTHY, reason="502"),
+            "shop/web.1 is unhealthy: 502",
+        ),
+    ],
+)
+def test_what_befalls_a_task_is_told_once(report: AttemptReport, message: str) -> None:
+    """With the node's words; the same report in the next round is no news."""
+    troubles = TaskFailureEvents()
+    [event] = told(troubles, report)
+    assert (event.message, event.level, event.subject) == (
+        message,
+        EventLevel.WARNING,
+        "shop/web.1",
+    )
+    assert told(troubles, replace(report), now_s=1e6) == []
+
+
+def test_what_is_well_is_no_event() -> None:
+    """Neither is a pull that goes on, nor a task that was told to stop."""
+    states = (AttemptState.RUNNING, AttemptState.PULLING, AttemptState.STOPPED)
+    assert (
+        told(TaskFailureEvents(), *(a_report(n, state) for n, state in enumerate(states, 1))) == []
+    )
+
+
+def test_a_crash_loop_is_told_less_and_less() -> None:
+    """A day of restarts every minute is a few dozen events, whatever the replicas."""
+    troubles, events = TaskFailureEvents(), []
+    for attempt in range(1, 1_441):
+        reports = (a_report(number, AttemptState.FAILED, attempt) for number in range(1, 11))
+        events += told(troubles, *reports, now_s=60.0 * attempt)
+    assert events[0].message == "shop/web.1 and 9 more failed"
+    assert 24 <= len(events) <= 40
+    image = a_report(1, AttemptState.PULLING, 9_000, reason="denied")
+    assert len(told(troubles, image, now_s=86_401.0)) == 1
+
+
+@pytest.mark.parametrize(
+    ("state", "level"),
+    [
+        (RolloutState.PAUSED, EventLevel.WARNING),
+        (RolloutState.ROLLING_BACK, EventLevel.WARNING),
+        (RolloutState.COMPLETED, EventLevel.INFO),
+    ],
+)
+def test_how_an_update_ended_is_told(state: RolloutState, level: EventLevel) -> None:
+    """With what failed; not again while it stays so."""
+    before = a_snapshot()
+    rollout = RolloutVerdict(
+        a_key(), state, ServiceRevision(1), ServiceRevision(2), 0.0, message="web.1: exit code 1"
+    )
+    after = replace(before, rollouts={a_key(): rollout})
+    [event] = verdict_events(before, after)
+    assert (event.kind, event.level) == (EventKind.ROLLOUT, level)
+    assert "revision 2" in event.message
+    assert event.message.endswith("web.1: exit code 1")
+    same = replace(after, rollouts={a_key(): replace(rollout, started_unix_s=5.0)})
+    assert not list(verdict_events(after, same))
+
+
+def test_a_job_that_failed_is_told() -> None:
+    """One that was done is not."""
+    before = a_snapshot()
+    verdicts = {
+        a_slot(1): JobVerdict(a_slot(1), ServiceRevision(1), 0, ""),
+        a_slot(2): JobVerdict(a_slot(2), ServiceRevision(1), 2, "exit code 2: no database"),
+    }
+    [event] = verdict_events(before, replace(before, job_verdicts=verdicts))
+    assert event.message == "job shop/web.2 has failed: exit code 2: no database"
