@@ -640,15 +640,26 @@ class Agent:
         ):
             self._wake(state.task_id)
 
+    async def _was_restarted(self, container_id: str) -> bool:
+        """Return whether a container whose process exited was started again by `docker restart`.
+
+        That the engine lists it as running proves nothing: it may not have handled the exit yet.
+        """
+        container = await self._parts.runtime.inspect(container_id)
+        return container is not None and any(
+            state.container_id == container_id and state.started_unix_s < container.started_unix_s
+            for state in self.tasks.states.values()
+        )
+
     async def _check_all(self) -> None:
         """Update the health of all tasks, and remove containers of outdated attempts."""
         assert self.cluster_id is not None
         running = await self._parts.runtime.running(self.cluster_id)
-        if started_again := self._ended.keys() & running.keys():  # by `docker restart`
-            for container_id in started_again:
-                del self._ended[container_id]
+        for container_id in self._ended.keys() & running.keys():
+            if await self._was_restarted(container_id):
+                self._ended.pop(container_id, None)
                 self._outage.clear(container_id)
-            self.tasks.changed.send()
+                self.tasks.changed.send()
         others = await self._parts.runtime.containers(
             self.cluster_id, but=self._list_unchanged(running)
         )

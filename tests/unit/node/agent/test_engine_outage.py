@@ -79,3 +79,14 @@ async def test_a_start_that_a_reboot_interrupted_ends_in_a_serving_task(rig, mon
         await rig.reached(AttemptState.RUNNING, attempt=1)
         await rig.until(lambda: rig.report().health is Health.NONE, "the task serves")
         assert not rig.report().reason
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_only_a_newer_start_revives_a_container_whose_process_exited(rig, is_restarted):
+    """An engine that resumes lists the container as running until it has handled the exit."""
+    async with rig.daemon() as agent:
+        report = await crash_under_hung_engine(rig)
+        rig.engine.containers[report.container_id].started_unix_s += is_restarted
+        rig.engine.come_back()
+        await agent._check_all()
+        assert (report.container_id in agent.tasks.corrections) is not is_restarted
