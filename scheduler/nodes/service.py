@@ -577,8 +577,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                 raise PermissionDenied(f"node {node_id} has no stream with life {request.life}")
             infos = filter(None, map(observations.info, streams.connected()))
             platforms = {info.node_id: info.platform for info in infos}
-            attempts = observations.observed().attempts
-            sources = image_sources(self._snapshot(), attempts, platforms, node_id, task_id)
+            observed = observations.observed()
+            away = {peer for peer, node in observed.nodes.items() if node.engine_away_since_unix_s}
+            sources = image_sources(
+                self._snapshot(), observed.attempts, platforms, node_id, task_id, away
+            )
             async with contextlib.aclosing(self._image_copies.archive(sources)) as pieces:
                 async for piece in pieces:
                     await context.write(node_pb2.CopyImageResponse(archive=piece))

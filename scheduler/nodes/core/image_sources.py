@@ -7,7 +7,7 @@ belongs to it.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Set
 from itertools import chain, islice
 from typing import Final
 
@@ -30,6 +30,7 @@ def image_sources(
     connected: Mapping[NodeId, Platform],
     node_id: NodeId,
     task_id: TaskId,
+    engines_away: Set[NodeId] = frozenset(),
 ) -> list[tuple[NodeId, ImageLookup]]:
     """Return the nodes to ask for the image of a task, the most promising first.
 
@@ -39,6 +40,7 @@ def image_sources(
         connected: The nodes that can be asked, with their platforms.
         node_id: The node that needs the image.
         task_id: Its task.
+        engines_away: Nodes whose Docker Engine does not respond; asking one would take minutes.
 
     Raises:
         PermissionDenied: The node has no such task.
@@ -55,6 +57,7 @@ def image_sources(
         peer
         for peer, runs_on in connected.items()
         if peer != node_id
+        and peer not in engines_away
         and (image.platform or runs_on.architecture == node_platform.architecture)
     ]
 

@@ -25,7 +25,7 @@ TAG, DIGEST = "example.com/app:1", "sha256:" + "1" * 64
 NODES = {node_id(1): Platform(), node_id(2): Platform(), node_id(3): Platform("linux", "arm64")}
 
 
-def sources(project: str, pin: ImagePin | None = None, node: int = 1):
+def sources(project: str, pin: ImagePin | None = None, node: int = 1, engines_away=frozenset()):
     """Return the sources for a task of a project on node 1, while `shop` runs on nodes 2 and 3."""
     service = a_service(image=TAG)
     records = [
@@ -37,7 +37,8 @@ def sources(project: str, pin: ImagePin | None = None, node: int = 1):
         task_id(n): AttemptReport(task_id(n), 1, AttemptState.RUNNING, image_digest=f"id{n}")
         for n in (2, 3)
     }
-    return image_sources(a_snapshot(records, tasks), attempts, NODES, node_id(node), task_id(1))
+    snapshot = a_snapshot(records, tasks)
+    return image_sources(snapshot, attempts, NODES, node_id(node), task_id(1), engines_away)
 
 
 def test_a_project_gets_the_image_of_its_own_tasks() -> None:
@@ -70,3 +71,9 @@ def test_a_node_gets_only_images_of_its_own_tasks() -> None:
     """Task 1 is on node 1."""
     with pytest.raises(PermissionDenied):
         sources("shop", node=2)
+
+
+def test_a_node_whose_engine_hangs_is_not_asked() -> None:
+    """It has the image of the very task that is moved away from it."""
+    assert sources("shop", ImagePin(DIGEST))
+    assert sources("shop", ImagePin(DIGEST), engines_away={node_id(2)}) == []
