@@ -382,7 +382,7 @@ async def test_the_leader_knows_when_anonymous_volumes_were_used(tmp_path, engin
 async def test_a_copy_reaches_the_engine_when_it_is_complete(tmp_path, engine, monkeypatch) -> None:
     """The engine removes the old file first, so it must not see the start of an upload alone."""
     events = []
-    write_archive, receive = FakeRuntime.write_archive, relay_module._Relay._archive
+    write_archive, receive = FakeRuntime.write_archive, relay_module._Relay._receive_archive
 
     async def write(*arguments):
         events.append("unpacking")
@@ -394,7 +394,7 @@ async def test_a_copy_reaches_the_engine_when_it_is_complete(tmp_path, engine, m
         events.append("received")
 
     monkeypatch.setattr(FakeRuntime, "write_archive", write)
-    monkeypatch.setattr(relay_module._Relay, "_archive", archive)
+    monkeypatch.setattr(relay_module._Relay, "_receive_archive", archive)
     entry = tarfile.TarInfo("note")
     entry.size = 3
     async with (

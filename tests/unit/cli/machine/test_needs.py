@@ -103,77 +103,71 @@ def test_an_unknown_distribution() -> None:
     assert lines[-1].startswith("problem  the Docker Engine is not installed (https://docs.docker")
 
 
-@pytest.mark.parametrize(
-    ("machine", "line"),
-    [
-        (replace(MACHINE, is_root=False), "problem  this needs root"),
-        (
-            replace(MACHINE, cluster_files=("/etc/dray/node.toml",)),
-            "problem  this machine belongs to a cluster already (/etc/dray/node.toml is there): "
-            "dray leave",
+SINGLE_PROBLEMS = [
+    (replace(MACHINE, is_root=False), "problem  this needs root"),
+    (
+        replace(MACHINE, cluster_files=("/etc/dray/node.toml",)),
+        "problem  this machine belongs to a cluster already (/etc/dray/node.toml is there): "
+        "dray leave",
+    ),
+    (replace(MACHINE, etcd_version="3.3.25"), "problem  etcd 3.3.25 is too old"),
+    (
+        replace(MACHINE, missing_requirements=("psutil>=7.0",), python="/opt/dray/bin/python"),
+        "problem  this installation of dray lacks Python packages that its daemons need: "
+        "/opt/dray/bin/python -m pip install 'psutil>=7.0'",
+    ),
+    (
+        replace(MACHINE, engine=EngineFacts(EngineState.AWAY, "no Docker Engine answers")),
+        "problem  no Docker Engine answers: systemctl enable --now docker",
+    ),
+    (
+        replace(MACHINE, engine=EngineFacts(EngineState.SILENT, "it does not answer within 5 s")),
+        "problem  it does not answer within 5 s: systemctl restart docker",
+    ),
+    (
+        replace(MACHINE, engine=EngineFacts(EngineState.UNFIT, "it is too old")),
+        "problem  it is too old",
+    ),
+    (
+        replace(MACHINE, engine=EngineFacts(EngineState.ANSWERS, info={"BuildahVersion": "1"})),
+        "problem  Podman answers instead of the Docker Engine",
+    ),
+    (
+        replace(
+            MACHINE,
+            engine=EngineFacts(EngineState.ANSWERS, info={"SecurityOptions": ["name=rootless"]}),
         ),
-        (replace(MACHINE, etcd_version="3.3.25"), "problem  etcd 3.3.25 is too old"),
-        (
-            replace(MACHINE, missing_requirements=("psutil>=7.0",), python="/opt/dray/bin/python"),
-            "problem  this installation of dray lacks Python packages that its daemons need: "
-            "/opt/dray/bin/python -m pip install 'psutil>=7.0'",
-        ),
-        (
-            replace(MACHINE, engine=EngineFacts(EngineState.AWAY, "no Docker Engine answers")),
-            "problem  no Docker Engine answers: systemctl enable --now docker",
-        ),
-        (
-            replace(
-                MACHINE, engine=EngineFacts(EngineState.SILENT, "it does not answer within 5 s")
-            ),
-            "problem  it does not answer within 5 s: systemctl restart docker",
-        ),
-        (
-            replace(MACHINE, engine=EngineFacts(EngineState.UNFIT, "it is too old")),
-            "problem  it is too old",
-        ),
-        (
-            replace(MACHINE, engine=EngineFacts(EngineState.ANSWERS, info={"BuildahVersion": "1"})),
-            "problem  Podman answers instead of the Docker Engine",
-        ),
-        (
-            replace(
-                MACHINE,
-                engine=EngineFacts(
-                    EngineState.ANSWERS, info={"SecurityOptions": ["name=rootless"]}
-                ),
-            ),
-            "problem  the Docker Engine runs rootless",
-        ),
-        (
-            replace(
-                MACHINE, engine=EngineFacts(EngineState.ANSWERS, later=(("it ends", "keep it"),))
-            ),
-            "warning  it ends: keep it",
-        ),
-        (
-            replace(MACHINE, kernel=KernelFacts("6.1", refusal="Operation not permitted")),
-            "problem  root cannot set up networks on this machine, as in an unprivileged "
-            "container: Operation",
-        ),
-        (
-            replace(MACHINE, kernel=KernelFacts("6.1", ("VXLAN (Unknown device type)", "bridges"))),
-            "problem  the kernel 6.1 lacks VXLAN (Unknown device type), bridges",
-        ),
-        (
-            replace(MACHINE, kernel=KernelFacts("6.1", ("VXLAN",), is_replaced=True)),
-            "problem  the kernel 6.1 lacks VXLAN: its modules are no longer on the disk, as "
-            "after an upgrade of the kernel: reboot",
-        ),
-        (replace(MACHINE, free_bytes=10**8), "problem  /var/lib/dray has 0.1 GB of free disk"),
-        (replace(MACHINE, free_bytes=2 * 10**9), "warning  /var/lib/dray has 2.0 GB of free disk"),
-        (
-            replace(MACHINE, is_clock_synchronized=False, has_time_service=True),
-            "warning  the clock is not synchronised; certificates fail when the clocks of "
-            "machines disagree: timedatectl set-ntp true",
-        ),
-    ],
-)
+        "problem  the Docker Engine runs rootless",
+    ),
+    (
+        replace(MACHINE, engine=EngineFacts(EngineState.ANSWERS, later=(("it ends", "keep it"),))),
+        "warning  it ends: keep it",
+    ),
+    (
+        replace(MACHINE, kernel=KernelFacts("6.1", refusal="Operation not permitted")),
+        "problem  root cannot set up networks on this machine, as in an unprivileged "
+        "container: Operation",
+    ),
+    (
+        replace(MACHINE, kernel=KernelFacts("6.1", ("VXLAN (Unknown device type)", "bridges"))),
+        "problem  the kernel 6.1 lacks VXLAN (Unknown device type), bridges",
+    ),
+    (
+        replace(MACHINE, kernel=KernelFacts("6.1", ("VXLAN",), is_replaced=True)),
+        "problem  the kernel 6.1 lacks VXLAN: its modules are no longer on the disk, as "
+        "after an upgrade of the kernel: reboot",
+    ),
+    (replace(MACHINE, free_bytes=10**8), "problem  /var/lib/dray has 0.1 GB of free disk"),
+    (replace(MACHINE, free_bytes=2 * 10**9), "warning  /var/lib/dray has 2.0 GB of free disk"),
+    (
+        replace(MACHINE, is_clock_synchronized=False, has_time_service=True),
+        "warning  the clock is not synchronised; certificates fail when the clocks of "
+        "machines disagree: timedatectl set-ntp true",
+    ),
+]
+
+
+@pytest.mark.parametrize(("machine", "line"), SINGLE_PROBLEMS)
 def test_one_thing_is_wrong(machine: HostFacts, line: str) -> None:
     """It is said in one line, with the command that mends it if there is one."""
     (found,) = said(machine).splitlines()
