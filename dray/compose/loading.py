@@ -17,7 +17,7 @@ _NOWHERE: Final = Position("", 0, 0)
 def load(request: LoadRequest, files: FileSystem) -> Loaded | Rejected:
     """Read Compose files and return the project, or every problem that was found.
 
-    Never raises for what a file says. Time and memory are bounded, see `yaml_read` and `session`.
+    Never raises for invalid input. Time and memory are bounded; see `yaml_text` and `session`.
 
     Args:
         request: What to load, and how.

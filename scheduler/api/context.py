@@ -120,7 +120,7 @@ class HandlerResult:
     """The result of an RPC handler.
 
     Attributes:
-        reply: The response, a class of `dray.views`; `Calls` adds the header.
+        reply: The response, a class of `dray.views`; `RpcMiddleware` adds the header.
         state: The state that it was built from.
         warnings: Warnings for the user.
     """

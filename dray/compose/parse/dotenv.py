@@ -19,7 +19,7 @@ from dray.compose.parse.interpolate import InterpolationError, Lookup, MissingVa
 
 __all__ = ["ENV_BYTES_MAX", "BadEnvFile", "EnvReport", "parse_env", "parse_raw_env"]
 
-ENV_BYTES_MAX: Final = 1_048_576  # bytes of one env file: as much as a Compose file may have
+ENV_BYTES_MAX: Final = 1_048_576  # maximum size of one env file
 _GROWTH_MAX: Final = 16_777_216  # characters that variables add to the values of one file
 
 _LINE_END = re.compile(r"\r\n?|\n")

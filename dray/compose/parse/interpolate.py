@@ -27,7 +27,7 @@ Lookup = Callable[[str], str | None]
 PlaceLookup = Callable[[str, Mark | None, Keys], str | None]  # also takes where it is used
 
 NESTING_MAX: Final = 32  # operands inside operands
-RESULT_LENGTH_MAX: Final = 1_048_576  # characters of one value: as much as a whole file
+RESULT_LENGTH_MAX: Final = 1_048_576  # characters in one value after interpolation
 
 _NAME = re.compile(r"[_a-zA-Z][_a-zA-Z0-9]*", re.ASCII)
 _FLOAT = re.compile(r"[-+]?(?:\.[0-9]+|[0-9]+\.?[0-9]*)(?:[eE][-+]?[0-9]{1,2})?", re.ASCII)

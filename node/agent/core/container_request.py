@@ -140,7 +140,7 @@ def non_cluster_network(
 
     Args:
         work: The attempt.
-        shared: Container ids of the services that `lenders_needed` names.
+        shared: Container ids of the services that `services_shared_with` returns.
     """
     template = work.entry.template
     match template.network_mode:
@@ -173,7 +173,7 @@ def container_request(
         network: How it is attached.
         mounts: Its mounts, with the full names of volumes.
         files: (path on the node, path in the container) of its configs and secrets.
-        shared: Container ids of the services that `lenders_needed` names.
+        shared: Container ids of the services that `services_shared_with` returns.
         former: Container of the previous attempt, whose anonymous volumes are kept, as when Docker
             itself restarts a container. Empty: there is none.
     """

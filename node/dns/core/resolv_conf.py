@@ -33,9 +33,9 @@ NAMESERVERS_MAX: Final = 3  # that C libraries read
 SEARCH_DOMAINS_MAX: Final = 6
 SEARCH_BYTES_MAX: Final = 250  # musl reads 256 of the line
 LINES_MAX: Final = 1_000
-# Names of others may take `DEADLINE_S`. In glibc the timeout is that of one attempt, and the last
-# one of the line counts: it asks again each second, five times. In musl it is that of all attempts
-# together, and the first one counts: five seconds, in which it asks five times.
+# External names may take `UPSTREAM_TIMEOUT_S`. In glibc the timeout is per attempt, and the last
+# one on the line applies: five attempts, one per second. In musl it covers all attempts, and the
+# first one applies: five attempts within five seconds.
 _OPTIONS: Final = ("ndots:1", "timeout:5", "timeout:1", "attempts:5")
 
 

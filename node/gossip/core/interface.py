@@ -139,7 +139,7 @@ class TcpProbeFinished:
 
 @dataclass(frozen=True, slots=True)
 class EchoRepliesStopped:
-    """The host of `target` has stopped answering ICMP echo requests; see `members.pulse`."""
+    """The host of `target` no longer answers ICMP echo requests; see `members.echo_monitor`."""
 
     target: NodeId
 

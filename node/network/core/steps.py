@@ -25,7 +25,7 @@ class StepKind(enum.Enum):
     SYSCTL = 6
     """`command` is "name=value"."""
     FORWARD_RULE = 7
-    """`command` is an iptables rule for the top of `Observed.forward_chain`."""
+    """`command` is an iptables rule for the top of `ObservedNetwork.forward_chain`."""
     TABLE = 8
     """Rewrite dray's nftables table."""
     ACCEPT_RULE = 9

@@ -2,7 +2,7 @@
 
 It only signals that something changed; the caller then checks everything. Routine events are
 ignored: the daemon's own nftables changes, and container interfaces that come and go
-(`loose_links`).
+(`unbridged_links`).
 """
 
 from __future__ import annotations

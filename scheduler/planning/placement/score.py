@@ -182,7 +182,7 @@ def score_rows(
 ) -> NDArray[np.int64]:
     """Return the loss, in whole steps, of each row that takes the task: int64[len(rows)].
 
-    `room` computes the same for many tasks, from columns that it keeps.
+    `placement_state` computes the same for many tasks, from columns that it keeps.
 
     Args:
         columns: The cluster.

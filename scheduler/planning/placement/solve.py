@@ -21,7 +21,7 @@ Guarantees, whatever the input:
   per-node share. Then no node and no zone gets more than half of the replicas while they fit
   elsewhere.
 - Gangs: all slots of a gang's groups are placed, or none.
-- Co-location groups: their tasks go to one node, if possible one that fits all (`household.py`).
+- Co-location groups: their tasks go to one node, if possible one that fits all (`colocation.py`).
 
 It packs by the score of `score.py` (or takes the emptiest node with the policy SPREAD). Requests
 that no node can meet (devices that are not GPUs or are named by id, unknown attributes) are refused

@@ -16,7 +16,7 @@ Guarantees, whatever the input:
   first, and its task is forgotten after that.
 - Data pins (`volumes`): no service starts on another node with empty volumes unless it accepts
   that, and none runs on a stale copy (`stale_guard`). Services that share volumes get one node
-  (`households`).
+  (`colocation_groups`).
 - A scheduled job runs once for each scheduled time (`jobs`).
 """
 

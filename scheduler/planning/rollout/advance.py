@@ -118,7 +118,7 @@ def advance_rollout(
     Args:
         record: The newest revision.
         verdict: The last state of its rollout, or None.
-        slots: The wanted slots, as seen with the target `target_of(record, verdict)`. They may be
+        slots: The desired slots for the target `target_revision(record, verdict)`. They may be
             left out while the rollout is not `ACTIVE_ROLLOUT_STATES` and every task has the target.
         now_unix_s: The leader's wall clock.
         no_way_back: Why the old revision cannot be restored; empty: it can.

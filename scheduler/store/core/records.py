@@ -101,7 +101,7 @@ class SchedulerRecord:
         version: Its version of dray.
         node_id: Node id of its host; None: it runs on a host that is no node.
         since_unix_s: When it started.
-        reads: Its `codec.READS`: the newest store format that it can read.
+        reads: Its `codec.READ_FORMAT_VERSION`: the newest store format that it can read.
         backup_problem: Why its last backup of the cluster failed; empty: it did not, or makes none.
         store_signer: Id of the CA that signed the certificate of its host's etcd; empty: there is
             no managed etcd there, or an older release started it.

@@ -5,7 +5,7 @@ revision holds a single variable with an empty name, which no file can define, a
 value. So a change to a large project writes little, and etcd's limits apply to the change, not to
 the project.
 
-Readers of the store never see this: `fold.View` puts the environments back. Writes that fit into
+Readers of the store never see this: `StoreTables` puts the environments back. Writes that fit into
 one transaction keep the environment in the revision, unless it is stored separately already.
 """
 

@@ -3,7 +3,7 @@
 1. Values that have no effect until something refers to them are stored first: large environments
    (`shared_environments`).
 2. The change's writes are stored as data, in parts below a change id. They have no effect yet:
-   `fold.View` keeps them separate.
+   `StoreTables` keeps them separate.
 3. One small transaction, with all compares of the change, writes the project's record and a
    `PendingRecord` that names the change. From its revision on every reader sees all of it.
 4. The writes are applied, in one transaction per part, which also deletes the part. The last

@@ -2,7 +2,7 @@
 
 Such a mount pins its service to the node where the data was first created, by a stored `VolumePin`;
 a path that every host has, such as `/etc/localtime`, does not. Without a pin, the service's first
-task decides and the others wait for it; `households` co-locates services that share volumes.
+task decides and the others wait for it; `colocation_groups` co-locates services that share volumes.
 
 While that node is lost the service waits, unless the pin is *released*: a user has given up the
 copy, or all services that share the data accept its loss and a grace period is over. A released pin

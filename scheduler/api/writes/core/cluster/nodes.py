@@ -166,8 +166,9 @@ def rotate_gossip_key(snapshot: Snapshot, random_bytes: Callable[[int], bytes]) 
     """Add a new primary gossip key in front of the existing ones.
 
     Schedulers send nodes the whole keyring, so a node can decrypt messages under either key. The
-    leader deletes the older keys when every node has the new one (`nodes/old_keys`). Until then the
-    oldest, which all nodes have, is kept; if there are too many, the second oldest is dropped.
+    leader deletes the older keys when every node has the new one (`nodes/gossip_key_retirement`).
+    Until then the oldest, which all nodes have, is kept; if there are too many, the second oldest
+    is dropped.
 
     Raises:
         FailedPrecondition: The cluster has no keys.
