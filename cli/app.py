@@ -168,7 +168,14 @@ def _run(arguments: Sequence[str], environment: Mapping[str, str] | None) -> int
     if not hasattr(given, "settings"):  # daemons keep their own GC settings
         gc.set_threshold(GC_THRESHOLD)
     settings = CliSettings.load(vars(given), environment)
-    status: int = module.run(given, Context(settings, sys.stdout, sys.stderr))
+    try:
+        status: int = module.run(given, Context(settings, sys.stdout, sys.stderr))
+    except ModuleNotFoundError as error:
+        from dray.cli.daemons import explain_missing_dependency
+
+        if explained := explain_missing_dependency(error):
+            raise explained from error
+        raise
     return status
 
 

@@ -1,20 +1,20 @@
 """Imports and starts the scheduler and node daemons on demand.
 
 The `scheduler` and `node` packages have optional dependencies that a client installation may lack,
-so their modules are imported by name and a missing dependency gets a clear error.
+so commands import them inside functions, and a missing dependency gets a clear error.
 """
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Sequence
-from types import ModuleType
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     import argparse
 
-__all__ = ["DAEMON_ACTIONS", "add_daemon_actions", "load_part", "run_daemon"]
+    from dray.errors import FailedPrecondition
+
+__all__ = ["DAEMON_ACTIONS", "add_daemon_actions", "explain_missing_dependency", "run_daemon"]
 
 DAEMON_ACTIONS = ("run", "config")
 
@@ -42,31 +42,26 @@ def add_daemon_actions(parser: argparse.ArgumentParser, program: str) -> None:
 
 
 def run_daemon(program: str, action: str, arguments: Sequence[str]) -> int:
-    """Hand the rest of the command line to a daemon, and return its exit status.
+    """Hand the rest of the command line to a daemon, and return its exit status."""
+    if program == "scheduler":
+        from dray.scheduler.__main__ import main
+    else:
+        from dray.node.__main__ import main
+    return main(action, arguments)
 
-    Raises:
-        FailedPrecondition: This installation lacks the daemon's dependencies.
-    """
-    status: int = load_part(f"dray.{program}.__main__", program).main(action, arguments)
-    return status
 
+def explain_missing_dependency(error: ModuleNotFoundError) -> FailedPrecondition | None:
+    """Return an error that names the extra to install; None if no daemon needed the module."""
+    import traceback
 
-def load_part(module: str, program: str) -> ModuleType:
-    """Import a module of another program by its name.
-
-    Args:
-        module: Its dotted name.
-        program: The extra of the package that brings what it needs.
-
-    Raises:
-        FailedPrecondition: This installation lacks a dependency of it.
-    """
     from dray.errors import FailedPrecondition
 
-    try:
-        return importlib.import_module(module)
-    except ModuleNotFoundError as error:
-        raise FailedPrecondition(
-            f"the {program} cannot run: the Python module {error.name} is not installed",
-            hint=f"install it with its dependencies, from a checkout: pip install '.[{program}]'",
-        ) from error
+    for frame, _ in traceback.walk_tb(error.__traceback__):
+        match frame.f_globals.get("__name__", "").split("."):
+            case ["dray", "node" | "scheduler" as extra, *_]:
+                return FailedPrecondition(
+                    f"the {extra} cannot run: the Python module {error.name} is not installed",
+                    hint="install it with its dependencies, from a checkout: "
+                    f"pip install '.[{extra}]'",
+                )
+    return None

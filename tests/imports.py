@@ -25,7 +25,7 @@ class Contract:
     Attributes:
         name: What it says, in words.
         sources: Modules it speaks about; never empty.
-        forbidden: Modules they may not import; empty for an independence contract.
+        forbidden: Modules they may not import.
         is_direct_only: Whether a chain through a third module is allowed.
         bridges: Imports, "a -> b", that are not followed.
     """
@@ -38,16 +38,37 @@ class Contract:
 
     def ini(self, number: int) -> str:
         """Return the contract as a section of an import-linter file."""
-        kind = "forbidden" if self.forbidden else "independence"
-        names = "source_modules" if self.forbidden else "modules"
-        lines = [f"[importlinter:contract:{number}]", f"name = {self.name}", f"type = {kind}"]
-        lines += [f"{names} =", *(f"    {source}" for source in self.sources)]
-        if self.forbidden:
-            lines += ["forbidden_modules =", *(f"    {module}" for module in self.forbidden)]
-            lines += [f"allow_indirect_imports = {self.is_direct_only}", "as_packages = False"]
+        lines = [f"[importlinter:contract:{number}]", f"name = {self.name}", "type = forbidden"]
+        lines += ["source_modules =", *(f"    {source}" for source in self.sources)]
+        lines += ["forbidden_modules =", *(f"    {module}" for module in self.forbidden)]
+        lines += [f"allow_indirect_imports = {self.is_direct_only}", "as_packages = False"]
         if self.bridges:
             lines += ["ignore_imports =", *(f"    {bridge}" for bridge in self.bridges)]
+            lines += ["unmatched_ignore_imports_alerting = none"]
         return "\n".join(lines) + "\n"
+
+
+@dataclass(frozen=True, slots=True)
+class Layers:
+    """The contract that no program imports one above it or beside it.
+
+    Attributes:
+        layers: The programs of each layer, top down.
+    """
+
+    layers: tuple[tuple[str, ...], ...]
+
+    def ini(self, number: int) -> str:
+        """Return the contract as a section of an import-linter file."""
+        lines = [f"[importlinter:contract:{number}]", "name = the programs import only downwards"]
+        lines += ["type = layers", "layers ="]
+        lines += [f"    {' | '.join(layer)}" for layer in self.layers]
+        return "\n".join(lines) + "\n"
+
+
+def programs_of(table: dict[str, Any]) -> list[str]:
+    """Return the programs of all layers."""
+    return [program for layer in table["layers"] for program in layer]
 
 
 def module_names(top: Path, programs: list[str]) -> list[str]:
@@ -70,11 +91,11 @@ def is_pure(module: str, table: dict[str, Any]) -> bool:
     return "core" in module.split(".") or matches(module, table["pure"])
 
 
-def contracts(modules: list[str], table: dict[str, Any]) -> list[Contract]:
+def contracts(modules: list[str], table: dict[str, Any]) -> list[Contract | Layers]:
     """Return the contracts of the table about the modules that exist."""
     generated = [module for module in modules if matches(module, table["generated"])]
     exists = set(modules)
-    programs = [program for program in table["programs"] if program in exists]
+    programs = [program for program in programs_of(table) if program in exists]
     library = [module for module in modules if not matches(module, programs)]
     pure_forbids = [
         name for name in table["pure_forbids"] if name in exists or not name.startswith("dray.")
@@ -106,22 +127,24 @@ def contracts(modules: list[str], table: dict[str, Any]) -> list[Contract]:
             is_direct_only=True,
         ),
     ]
+    daemons = table["layers"][-1]
     for root, absent in table["not_installed"].items():
         inside = tuple(
             m for m in modules if matches(m, [root]) and (m in library) is (root == "dray")
         )
-        found.append(Contract(f"{root} runs without other extras", inside, tuple(absent)))
-    found = [contract for contract in found if contract.sources and contract.forbidden]
-    if len(programs) > 1:
-        found.append(Contract("the programs are independent", tuple(programs), ()))
-    return found
+        is_above_daemons = root != "dray" and root not in daemons
+        bridges = tuple(f"dray.** -> {daemon}.**" for daemon in daemons if is_above_daemons)
+        name = f"{root} runs without other extras"
+        found.append(Contract(name, inside, tuple(absent), bridges=bridges))
+    layers = Layers(tuple(map(tuple, table["layers"])))
+    return [*(contract for contract in found if contract.sources and contract.forbidden), layers]
 
 
 def main() -> int:
     """Check the tree below the working directory; print what is broken as `path:line: text`."""
     top = Path.cwd()
     table = tomllib.loads((top / "pyproject.toml").read_text())["tool"]["dray"]["imports"]
-    modules = module_names(top, table["programs"])
+    modules = module_names(top, programs_of(table))
     found = contracts(modules, table)
     head = "[importlinter]\nroot_package = dray\n"
     head += "include_external_packages = True\n"

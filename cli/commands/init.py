@@ -7,12 +7,11 @@ it only creates the cluster in an external etcd, and you start the daemons yours
 from __future__ import annotations
 
 import argparse
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dray.cli.command_line.arguments import add_format
 from dray.cli.commands.join import add_host_options, prepare_setup
 from dray.cli.context import Context
-from dray.cli.daemons import load_part
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.errors import AlreadyExists
 
@@ -140,10 +139,11 @@ def save_admin(contexts: Contexts, made: CreatedCluster, name: str) -> None:
 def _init_external_etcd(given: argparse.Namespace, context: Context) -> ExitCode:
     """Create a cluster in an external etcd."""
     from dray.cli.views.installation import CreatedClusterView
+    from dray.scheduler.init import run_init
 
     settings = context.settings
     try:
-        made: Any = load_part("dray.scheduler.init", "scheduler").run_init(
+        made = run_init(
             urls=given.etcd,
             files=(given.etcd_cert, given.etcd_key, given.etcd_ca),
             login=(given.etcd_user, dict(settings.environment).get(PASSWORD_VARIABLE, "")),

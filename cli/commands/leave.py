@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dray.cli.command_line.arguments import WAIT_DEFAULT, duration_s
 from dray.cli.context import Context
@@ -12,6 +12,7 @@ from dray.cli.exit_status import ExitCode
 if TYPE_CHECKING:
     from dray.cli.machine.layout import Layout
     from dray.cli.machine.leaving import CleanupResult, LeaveActions, NodeRegistration
+    from dray.node.cleanup import Former
 
 __all__ = ["add_arguments", "run"]
 
@@ -49,7 +50,6 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     import os
     import sys
 
-    from dray.cli.daemons import load_part
     from dray.cli.machine.clone_guard import find_original
     from dray.cli.machine.layout import Layout
     from dray.cli.machine.removal import existing_dray_paths
@@ -58,14 +58,15 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     if os.geteuid() != 0:
         raise FailedPrecondition("only root can change this machine", hint="sudo dray leave")
+    from dray.node import cleanup
+
     layout = Layout()
-    cleanup: Any = load_part("dray.node.cleanup", "node")
     former = cleanup.find(unit_variables(layout.settings / "node.env"), layout.node_settings)
     if not former.node_id and not existing_dray_paths(layout):
         print("this machine is not in a cluster", file=context.out)
         return ExitCode.CONVERGED
     original = asyncio.run(find_original(layout))
-    machine = _LeavingNode(context, layout, cleanup, former, given, is_copy=bool(original))
+    machine = _LeavingNode(context, layout, former, given, is_copy=bool(original))
     is_unreachable = not original and not asyncio.run(machine.look()) and former.node_id
     if original:
         context.warn(
@@ -104,8 +105,7 @@ class _LeavingNode:
         self,
         context: Context,
         layout: Layout,
-        cleanup: Any,
-        former: Any,
+        former: Former,
         given: argparse.Namespace,
         *,
         is_copy: bool = False,
@@ -115,7 +115,6 @@ class _LeavingNode:
 
         self._context = context
         self._layout = layout
-        self._cleanup = cleanup
         self._former = former
         self._given = given
         self._is_copy = is_copy  # then the node and the etcd member are the original's
@@ -155,20 +154,21 @@ class _LeavingNode:
         from dray.cli.machine.live_restore import undo_live_restore
         from dray.cli.machine.removal import remove_files
         from dray.cli.machine.supervision.services import detect_services
+        from dray.node.cleanup import clean_up
 
         layout, former = self._layout, self._former
         return LeaveActions(
             registry=registry,
             store=self._store,
             stop=detect_services(layout).stop,
-            clean_up=partial(self._cleanup.clean_up, former, remove_volumes=self._given.volumes),
+            clean_up=partial(clean_up, former, remove_volumes=self._given.volumes),
             restore_engine_settings=partial(undo_live_restore, layout),
             remove_files=partial(remove_files, layout, former.data, self._kept),
             say=self._context.warn,
         )
 
 
-def _report(context: Context, former: Any, result: CleanupResult) -> None:
+def _report(context: Context, former: Former, result: CleanupResult) -> None:
     """Print what was removed and what remains."""
     from dray.cli.views.text import pluralize
 

@@ -16,10 +16,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.context import Context
-from dray.cli.daemons import load_part
 from dray.cli.docker_api.cluster import Cluster
 from dray.cli.docker_api.engine import Engine
 from dray.cli.docker_api.peers import PeerResolver
@@ -28,6 +27,10 @@ from dray.cli.settings import DEFAULT_HOSTS, CliSettings
 from dray.clock import Clock
 from dray.errors import DrayError
 from dray.names import TaskId
+from dray.node.agent.disk.data_directory import Disk
+
+if TYPE_CHECKING:
+    from dray.node.settings import NodeSettings
 
 __all__ = ["IDLE_TIMEOUT_S", "Machine", "NodeDockerApi"]
 
@@ -39,25 +42,23 @@ _APIS_MAX: Final = 100  # cached per caller; beyond this, idle ones are evicted
 class Machine:
     """The local node's settings for connecting to its cluster."""
 
-    def __init__(self, context: Context, found: Any) -> None:
+    def __init__(self, context: Context, found: NodeSettings) -> None:
         """Take the cluster's addresses and certificates from the node daemon's settings.
 
         Args:
             context: The command's context, which is root's.
             found: The daemon's settings.
         """
-        self._disk: Any = load_part("dray.node.agent.disk.data_directory", "node").Disk(
-            found.data_dir
-        )
+        self._disk = Disk(found.data_dir)
         files = found.tls_files
         self._context = context
         self._node_settings = replace(
             context.settings,
             hosts=tuple(found.scheduler),
             insecure=found.insecure,
-            tls_cert=files and files.cert,
-            tls_key=files and files.key,
-            tls_ca=files and files.ca,
+            tls_cert=files.cert if files else None,
+            tls_key=files.key if files else None,
+            tls_ca=files.ca if files else None,
             context=None,
             problem=None,
         )

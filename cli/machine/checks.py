@@ -15,9 +15,8 @@ import struct
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from dray.cli.daemons import load_part
 from dray.cli.machine.core import proc
 from dray.cli.machine.core.findings import Finding, report
 from dray.cli.machine.core.host_facts import (
@@ -38,6 +37,7 @@ from dray.machine.core.packages import PACKAGES
 from dray.machine.core.ranges import HostRoute
 from dray.machine.restart_settings import is_forwarding_persistent, restart_problems
 from dray.machine.tools import TOOL_PATH, run_tool
+from dray.node.network.core.table import ruleset
 from dray.ports import API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT
 
 __all__ = ["Finding", "default_address", "report", "run_preflight_checks"]
@@ -45,7 +45,6 @@ __all__ = ["Finding", "default_address", "report", "run_preflight_checks"]
 ENGINE_TIMEOUT_S: Final = 5.0
 _NODE_PORTS: Final = (f"{GOSSIP_PORT}/tcp", f"{GOSSIP_PORT}/udp", f"{TUNNEL_PORT}/udp")
 _MANAGER_PORTS: Final = (f"{API_PORT}/tcp", f"{STORE_PORT}/tcp", f"{PEER_PORT}/tcp")
-_RULESET_MODULE: Final = "dray.node.network.core.table.ruleset"
 _LINK_TYPES: Final = {
     "bridges": "type bridge",
     "veth": "type veth",
@@ -78,7 +77,6 @@ async def run_preflight_checks(
         is_resumed: An earlier attempt is being resumed, so its files and daemons may exist.
         is_new_cluster: Whether the cluster is created here, so that its ranges can still change.
     """
-    ruleset: Any = load_part(_RULESET_MODULE, "node")
     plan = SetupPlan(
         advertise,
         programs=(*PACKAGES, *(("etcd",) if is_manager else ())),
@@ -255,10 +253,7 @@ def _try_in_namespace(*argv: str, text: str = "") -> str:
 
 def _sample_nft_rules() -> str:
     """Return nftables rules with every expression that the node uses."""
-    ruleset: Any = load_part(_RULESET_MODULE, "node")
-    lines: list[str] = ruleset.skeleton(
-        ruleset.Layout("10.192.0.0/23", "10.192.0.0/11", "10.224.0.0/16")
-    )
+    lines = ruleset.skeleton(ruleset.Layout("10.192.0.0/23", "10.192.0.0/11", "10.224.0.0/16"))
     for position in range(2):
         lines += ruleset.place_structure("vip", position)
     for is_sticky in (False, True):

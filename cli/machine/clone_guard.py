@@ -5,13 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort
-from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.settings_files import unit_variables
 from dray.errors import FailedPrecondition
+from dray.node import clones
+from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.session import identity_check
+
+if TYPE_CHECKING:
+    from dray.node.cleanup import Former
 
 __all__ = ["find_original", "refuse_if_clone", "take_over"]
 
@@ -19,9 +24,9 @@ __all__ = ["find_original", "refuse_if_clone", "take_over"]
 async def find_original(layout: Layout) -> str:
     """Return the address of the node that this host was cloned from; empty if not a clone."""
     node, host = await asyncio.to_thread(_read, layout)
-    if host is None:
+    if node is None or host is None:
         return ""
-    return str(host.original) or await _ask_leader(node, ())
+    return host.original or await _ask_leader(node, ())
 
 
 async def refuse_if_clone(layout: Layout) -> None:
@@ -32,7 +37,7 @@ async def refuse_if_clone(layout: Layout) -> None:
     """
     if original := await find_original(layout):
         node, _ = await asyncio.to_thread(_read, layout)
-        clones = load_part("dray.node.clones", "node")
+        assert node is not None
         raise FailedPrecondition(clones.copy_problem(node.name, original), hint=clones.COPY_HINT)
 
 
@@ -43,7 +48,7 @@ async def take_over(layout: Layout, managers: Sequence[HostPort]) -> None:
         FailedPrecondition: The original runs.
     """
     node, host = await asyncio.to_thread(_read, layout)
-    if host is None:
+    if node is None or host is None:
         return
     if original := await _ask_leader(node, managers):
         raise FailedPrecondition(
@@ -51,27 +56,30 @@ async def take_over(layout: Layout, managers: Sequence[HostPort]) -> None:
             hint="to make it a node of its own: `dray leave`, then `dray join`",
         )
     if host.original:  # without a boot id, the daemon checks again
-        write_host = load_part("dray.node.clones", "node").write_host
-        await asyncio.to_thread(write_host, node.data, replace(host, boot_id="", original=""))
+        await asyncio.to_thread(
+            clones.write_host, node.data, replace(host, boot_id="", original="")
+        )
 
 
-def _read(layout: Layout) -> tuple[Any, Any]:
+def _read(layout: Layout) -> tuple[Former | None, clones.Host | None]:
     """Return the node's files, and its host record unless the daemon has admitted this boot."""
     variables = unit_variables(layout.settings / "node.env")
     if not layout.node_settings.is_file() and "DRAY_NODE_SCHEDULER" not in variables:
         return None, None
-    node = load_part("dray.node.cleanup", "node").find(variables, layout.node_settings)
-    host = load_part("dray.node.clones", "node").read_host(node.data) if node.node_id else None
+    from dray.node import cleanup  # needs the `node` extra, which the preflight checks ask for
+
+    node = cleanup.find(variables, layout.node_settings)
+    host = clones.read_host(node.data) if node.node_id else None
     is_admitted = host is not None and not host.original and host.boot_id == _boot_id(node)
     return node, None if is_admitted else host
 
 
-def _boot_id(node: Any) -> str:
-    return str(load_part("dray.node.agent.disk.data_directory", "node").Disk(node.data).boot_id())
+def _boot_id(node: Former) -> str:
+    return Disk(node.data).boot_id()
 
 
-async def _ask_leader(node: Any, managers: Sequence[HostPort]) -> str:
-    original = await load_part("dray.node.agent.session.identity_check", "node").ask_for_original(
+async def _ask_leader(node: Former, managers: Sequence[HostPort]) -> str:
+    original = await identity_check.ask_for_original(
         tuple(dict.fromkeys((*managers, *node.schedulers))),
         None if node.tls is None else await asyncio.to_thread(node.tls.read),
         insecure=node.is_insecure,

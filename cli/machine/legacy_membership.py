@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort
-from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.settings_files import unit_variables
 from dray.errors import FailedPrecondition
+from dray.node.agent.disk.data_directory import Disk
+
+if TYPE_CHECKING:
+    from dray.scheduler.settings import SchedulerSettings
 
 __all__ = ["LegacyNode", "check_can_migrate", "read_legacy_node", "read_legacy_scheduler"]
 
@@ -45,15 +48,15 @@ def read_legacy_node(layout: Layout) -> LegacyNode | None:
         layout.node_settings.is_file()
     ):
         return None
-    settings: Any = load_part("dray.node.settings", "node").NodeSettings.load(
-        [], variables, default_file=layout.node_settings
-    )
+    from dray.node.settings import NodeSettings
+
+    settings = NodeSettings.load([], variables, default_file=layout.node_settings)
     files = settings.tls_files
     unfinished = layout.settings / "unfinished"  # as `Steps.begin` writes it
     is_interrupted = unfinished.is_file() and unfinished.read_text() == "dray secure\n"
     if files is not None and files.cert == layout.identity.cert and not is_interrupted:
         return None
-    disk: Any = load_part("dray.node.agent.disk.data_directory", "node").Disk(settings.data_dir)
+    disk = Disk(settings.data_dir)
     config = disk.read_config()
     if config is None:  # it never joined anything
         return None
@@ -66,7 +69,7 @@ def read_legacy_node(layout: Layout) -> LegacyNode | None:
     )
 
 
-def read_legacy_scheduler(layout: Layout) -> Any:
+def read_legacy_scheduler(layout: Layout) -> SchedulerSettings:
     """Return the settings of this host's scheduler (`SchedulerSettings`).
 
     Raises:
@@ -78,8 +81,9 @@ def read_legacy_scheduler(layout: Layout) -> Any:
         raise FailedPrecondition(
             "there is no scheduler on this machine", hint="run it on one that has a scheduler"
         )
-    settings: Any = load_part("dray.scheduler.settings", "scheduler").SchedulerSettings
-    return settings.load([], variables, default_file=layout.scheduler_settings)
+    from dray.scheduler.settings import SchedulerSettings
+
+    return SchedulerSettings.load([], variables, default_file=layout.scheduler_settings)
 
 
 def check_can_migrate(former: LegacyNode, layout: Layout, host: HostPort | None = None) -> None:

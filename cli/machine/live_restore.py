@@ -12,7 +12,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from dray.cli.daemons import load_part
 from dray.cli.machine.core.engine_settings import (
     is_unedited_since,
     live_restore_obstacle,
@@ -20,6 +19,7 @@ from dray.cli.machine.core.engine_settings import (
 )
 from dray.cli.machine.layout import Layout
 from dray.errors import DrayError
+from dray.node.runtime.docker.client import EngineClient
 
 __all__ = ["enable_live_restore", "engine_info", "undo_live_restore"]
 
@@ -99,7 +99,7 @@ async def engine_info(
         DrayError: It does not respond, or refuses.
         LookupError, TypeError, ValueError: The server is not a Docker Engine.
     """
-    client: Any = load_part("dray.node.runtime.docker.client", "node").EngineClient(
+    client = EngineClient(
         Path(docker_host.removeprefix("unix://")), answer_timeout_s=answer_timeout_s
     )
     try:

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass
-from typing import Any
 
-from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.settings_files import unit_variables
 from dray.cli.machine.store.members import has_etcd_data
 from dray.cli.machine.store.settings import read_member_identity
+from dray.node.agent.disk.data_directory import Disk
 
 __all__ = ["Membership", "read_membership"]
 
@@ -44,11 +43,13 @@ def read_membership(layout: Layout) -> Membership:
         return Membership()
     is_finished = not (layout.settings / "unfinished").exists()  # as `Steps.begin` writes it
     if is_finished and layout.node_settings.is_file():
-        settings: Any = load_part("dray.node.settings", "node").NodeSettings.load(
+        from dray.node.settings import NodeSettings
+
+        settings = NodeSettings.load(
             [], unit_variables(layout.settings / "node.env"), default_file=layout.node_settings
         )
         files = settings.tls_files
-        disk: Any = load_part("dray.node.agent.disk.data_directory", "node").Disk(settings.data_dir)
+        disk = Disk(settings.data_dir)
         is_ours = files is not None and files.cert == layout.identity.cert
         if is_ours and (config := disk.read_config()) is not None:
             record = config.record

@@ -12,11 +12,10 @@ import socket
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from dray.addresses import HostPort
 from dray.cli.access.tls_probe import ProbeResult, probe_scheduler
-from dray.cli.daemons import load_part
 from dray.cli.machine.clone_guard import take_over
 from dray.cli.machine.core.proc import local_addresses
 from dray.cli.machine.layout import Layout
@@ -28,6 +27,7 @@ from dray.cli.machine.supervision.services import Services
 from dray.client import Client, ClientLimits
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import NodeCondition
+from dray.node.agent.disk.data_directory import Disk
 from dray.ports import API_PORT
 from dray.tls import Tls
 
@@ -162,7 +162,9 @@ class Readdressing:
         layout = self._layout
         if not layout.node_settings.is_file():
             raise FailedPrecondition("this machine is not in a cluster", hint="dray join")
-        settings: Any = load_part("dray.node.settings", "node").NodeSettings.load(
+        from dray.node.settings import NodeSettings
+
+        settings = NodeSettings.load(
             [], unit_variables(layout.settings / "node.env"), default_file=layout.node_settings
         )
         files = settings.tls_files
@@ -171,11 +173,7 @@ class Readdressing:
                 "this cluster was not created by `dray init`; its settings are managed by you",
                 hint=f"change the addresses in {layout.settings}, and restart the daemons",
             )
-        config = (
-            load_part("dray.node.agent.disk.data_directory", "node")
-            .Disk(settings.data_dir)
-            .read_config()
-        )
+        config = Disk(settings.data_dir).read_config()
         if config is None:
             raise FailedPrecondition(
                 "this machine has not joined its cluster yet", hint="dray join"

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from dray.access.authority import Authority, PublicKey, compressed_point, signer_id
 from dray.access.ca_rotation import CaBundle
@@ -20,7 +20,6 @@ from dray.access.token import Token
 from dray.addresses import HostPort
 from dray.atomic_files import write_file
 from dray.cli.access.joining import JoinResult, join_with_token
-from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.legacy_membership import LegacyNode, check_can_migrate, read_legacy_scheduler
 from dray.cli.machine.member import read_membership
@@ -41,6 +40,9 @@ from dray.model import NodeCondition
 from dray.ports import API_PORT
 from dray.tls import Tls
 from dray.views import ManagerKeys, TokenKind
+
+if TYPE_CHECKING:
+    from dray.scheduler.bootstrap import BootstrappedCluster
 
 __all__ = ["ADMIN", "CreatedCluster", "HostOptions", "JoinedNode", "Setup"]
 
@@ -102,8 +104,8 @@ class Setup:
             FailedPrecondition: Preflight checks failed; the message lists all problems.
             DrayError: A step failed; the command can be retried.
         """
-        init: Any = load_part("dray.scheduler.init", "scheduler")
-        bootstrap: Any = load_part("dray.scheduler.bootstrap", "scheduler")
+        from dray.scheduler import bootstrap, init
+
         steps = self._steps
         wanted = init.ranges_of(*ranges)
         address = await steps.address(place)
@@ -136,7 +138,8 @@ class Setup:
             FailedPrecondition: Preflight checks failed, or a scheduler does not stop.
             DrayError: A step failed. The cluster is unchanged, or the command can be retried.
         """
-        migration: Any = load_part("dray.scheduler.etcd_migration", "scheduler")
+        from dray.scheduler import etcd_migration as migration
+
         steps = self._steps
         steps.takes_over = True
         check_can_migrate(former, self._layout)
@@ -175,7 +178,7 @@ class Setup:
                 await clock.sleep(1.0)
 
     async def _start(
-        self, verb: str, place: HostOptions, address: str, founded: Any
+        self, verb: str, place: HostOptions, address: str, founded: BootstrappedCluster
     ) -> CreatedCluster:
         """Start the scheduler and the node of a cluster's first manager."""
         authority: Authority = founded.authority

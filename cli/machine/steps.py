@@ -20,7 +20,6 @@ from dray.access.token import Token
 from dray.addresses import HostPort
 from dray.atomic_files import write_file
 from dray.cli.access.joining import join_with_token
-from dray.cli.daemons import load_part
 from dray.cli.machine.checks import default_address, report, run_preflight_checks
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.live_restore import enable_live_restore
@@ -37,6 +36,7 @@ from dray.client import Client, ClientLimits
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import NodeCondition
+from dray.node.agent.disk.data_directory import own_node_id
 from dray.ports import API_PORT, STORE_PORT
 from dray.tls import Tls
 from dray.views import TokenKind
@@ -366,9 +366,7 @@ class SetupSteps:
 
     def node_id(self) -> str:
         """Return this host's permanent node id, creating it on first use."""
-        module: Any = load_part("dray.node.agent.disk.data_directory", "node")
-        node_id: str = module.own_node_id(self.layout.node_data, self.clock.unix_s())
-        return node_id
+        return own_node_id(self.layout.node_data, self.clock.unix_s())
 
     def issued(self, authority: Authority, identity: Identity) -> Tls:
         """Issue a certificate from the CA, with a new key."""

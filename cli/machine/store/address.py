@@ -10,11 +10,10 @@ import asyncio
 import http.client
 import json
 import ssl
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from dray.addresses import HostPort, parse_service_url
-from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.steps import SetupSteps
 from dray.cli.machine.store.certificate import issue_store_certificate, read_store_authority
@@ -37,7 +36,12 @@ from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFoun
 from dray.ports import PEER_PORT, STORE_PORT
 from dray.superseded import read_superseded
 
+if TYPE_CHECKING:
+    from dray.scheduler.store.etcd.members import EtcdMembers
+
 __all__ = ["readdress_etcd"]
+
+_T = TypeVar("_T")
 
 QUORUM_TIMEOUT_S: Final = 10.0  # an election takes 1 to 2 s
 POLL_INTERVAL_S: Final = 0.2
@@ -183,12 +187,16 @@ class _AddressChange:
             return False
         return True
 
-    async def _ask(self, addresses: Sequence[str], ask: Callable[[Any], Any]) -> Any:
-        module = load_part("dray.scheduler.store.etcd.members", "scheduler")
+    async def _ask(
+        self, addresses: Sequence[str], ask: Callable[[EtcdMembers], Awaitable[_T]]
+    ) -> _T:
+        from dray.scheduler.store.etcd.calls import EtcdLimits
+        from dray.scheduler.store.etcd.members import EtcdMembers
+
         tls = await asyncio.to_thread(self._layout.store_identity.read)
-        limits = module.EtcdLimits(call_s=3.0, attempt_s=3.0, write_s=3.0)
+        limits = EtcdLimits(call_s=3.0, attempt_s=3.0, write_s=3.0)
         hosts = [HostPort(address, STORE_PORT) for address in addresses]
-        members = module.EtcdMembers(hosts, tls, limits=limits)
+        members = EtcdMembers(hosts, tls, limits=limits)
         try:
             return await ask(members)
         finally:

@@ -18,12 +18,12 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from dray.addresses import parse_service_urls
-from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.encryption import EncryptingWriter, Secret
 from dray.cli.machine.store.settings import LOOPBACK, client_url
 from dray.disk_space import free_bytes_min
 from dray.errors import FailedPrecondition, InvalidRequest
+from dray.scheduler.store.etcd import snapshot as etcd
 
 __all__ = [
     "LENGTH_BYTES",
@@ -70,7 +70,6 @@ def backup(
     _check_free_space(file.absolute().parent, layout)
     tls = layout.store_identity.read()
     addresses = [url.address for url in parse_service_urls(urls or client_url(LOOPBACK))]
-    etcd = load_part("dray.scheduler.store.etcd.snapshot", "scheduler")
     with _atomic_file(file) as out:
         sealed = EncryptingWriter(out, secret)
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from dray.addresses import HostPort
-from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.members import remove_member
 from dray.cli.machine.store.settings import client_url, read_member_identity
@@ -16,6 +15,9 @@ from dray.errors import DrayError, FailedPrecondition
 from dray.ports import STORE_PORT
 from dray.superseded import read_superseded
 from dray.tls import Tls
+
+if TYPE_CHECKING:
+    from dray.scheduler.store.etcd.members import EtcdMember
 
 __all__ = ["LocalEtcdMember", "local_etcd_member"]
 
@@ -82,13 +84,12 @@ class LocalEtcdMember:
             return False
         return True
 
-    async def _members(self, addresses: Sequence[str]) -> Sequence[Any]:
-        module = load_part("dray.scheduler.store.etcd.members", "scheduler")
-        api = module.EtcdMembers(
-            [HostPort(address, STORE_PORT) for address in addresses], self._tls
-        )
+    async def _members(self, addresses: Sequence[str]) -> Sequence[EtcdMember]:
+        from dray.scheduler.store.etcd.members import EtcdMembers
+
+        api = EtcdMembers([HostPort(address, STORE_PORT) for address in addresses], self._tls)
         try:
-            members: Sequence[Any] = await api.list()
+            members = await api.list()
         finally:
             await api.close()
         return members

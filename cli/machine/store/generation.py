@@ -13,7 +13,6 @@ from typing import Final
 
 import yaml
 
-from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.settings import LOOPBACK, store_command, store_options
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
@@ -48,7 +47,8 @@ def raise_generation(layout: Layout, name: str, above: int) -> int:
     Raises:
         FailedPrecondition: etcd does not start, or holds no cluster.
     """
-    init = load_part("dray.scheduler.init", "scheduler")
+    from dray.scheduler import init
+
     files = layout.store_identity
     with _temporary_etcd(layout, name) as (url, process, log):
         deadline_s = time.monotonic() + START_TIMEOUT_S

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from dray.cli.daemons import load_part
+from dray.scheduler.api.core import sealing
 
 __all__ = ["read_key_file"]
 
@@ -15,5 +15,4 @@ def read_key_file(path: Path) -> dict[int, bytes]:
     Raises:
         FailedPrecondition: It cannot be read, or holds something else.
     """
-    sealing = load_part("dray.scheduler.api.core.sealing", "scheduler")
     return {sealing.number_of(key): key for key in sealing.parted(sealing.read_keys(path))}

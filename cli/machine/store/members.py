@@ -10,13 +10,15 @@ import itertools
 import shutil
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from dray.addresses import parse_service_urls
-from dray.cli.daemons import load_part
 from dray.cli.machine.layout import Layout
 from dray.cli.machine.store.settings import peer_url
 from dray.tls import Tls
+
+if TYPE_CHECKING:
+    from dray.scheduler.store.etcd.members import EtcdMembers
 
 __all__ = [
     "has_etcd_data",
@@ -170,12 +172,13 @@ def move_member(urls: str, tls: Tls, name: str, address: str) -> bool:
     return has_changed
 
 
-def _call_members_api(urls: str, tls: Tls, ask: Callable[[Any], Awaitable[_T]]) -> _T:
-    module = load_part("dray.scheduler.store.etcd.members", "scheduler")
+def _call_members_api(urls: str, tls: Tls, ask: Callable[[EtcdMembers], Awaitable[_T]]) -> _T:
+    from dray.scheduler.store.etcd.members import EtcdMembers
+
     addresses = [url.address for url in parse_service_urls(urls)]
 
     async def act() -> _T:
-        members = module.EtcdMembers(addresses, tls)
+        members = EtcdMembers(addresses, tls)
         try:
             return await ask(members)
         finally:
