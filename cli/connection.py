@@ -103,7 +103,7 @@ async def _diagnose_connection(saved: SavedContext, host: HostPort, tls: Tls) ->
     Raises:
         DrayError: What is wrong.
     """
-    from dray.cli.access.tls_probe import ProbeResult, probe_scheduler
+    from dray.access.tls_probe import ProbeResult, probe_scheduler
 
     hint = f"log in again, with a token from an admin: `dray login {host}`"
     try:

@@ -38,17 +38,17 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Write the backup, then remove older ones if that was asked for."""
     from pathlib import Path
 
-    from dray.cli.machine.layout import Layout
-    from dray.cli.machine.store.backup import (
+    from dray.cli.views.text import bytes_text
+    from dray.clock import SystemClock
+    from dray.host.layout import Layout
+    from dray.host.store.backup import (
         backup,
         backup_name,
         prune_backups,
         remove_partial_backups,
     )
-    from dray.cli.machine.store.encryption import Secret
-    from dray.cli.machine.store.key_file import read_key_file
-    from dray.cli.views.text import bytes_text
-    from dray.clock import SystemClock
+    from dray.host.store.encryption import Secret
+    from dray.host.store.key_file import read_key_file
 
     now_s = SystemClock().unix_s()
     path = Path(given.file)

@@ -53,8 +53,8 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Serve until a signal comes."""
     import asyncio
 
-    from dray.cli.docker_api.listening import listen_on_unix_socket
     from dray.cli.exit_status import UsageError
+    from dray.docker_api.listening import listen_on_unix_socket
 
     if given.listeners:
         from dray.settings_apart import SettingsProcess
@@ -79,15 +79,16 @@ async def _serve(
 ) -> ExitCode:
     import asyncio
 
-    from dray.cli.docker_api.cluster import Cluster
-    from dray.cli.docker_api.engine import Engine
-    from dray.cli.docker_api.serving import DockerApi
+    from dray.cli.connector import ContextConnector
     from dray.clock import SystemClock
+    from dray.docker_api.cluster import Cluster
+    from dray.docker_api.engine import Engine
+    from dray.docker_api.serving import DockerApi
     from dray.errors import DrayError
 
     _cancel_on_signals()
     clock = SystemClock()
-    cluster = Cluster(context, clock)
+    cluster = Cluster(ContextConnector(context), clock)
     api = DockerApi(cluster, Engine(engine), clock, is_read_only=is_read_only)
     try:
         try:
@@ -111,17 +112,18 @@ async def _serve_node_sockets(
     """Serve the node's sockets, which outlive this process, until they are idle."""
     import asyncio
 
-    from dray.cli.docker_api.engine import Engine
-    from dray.cli.docker_api.listening import inherit_sockets
-    from dray.cli.docker_api.machine import Machine, NodeDockerApi
+    from dray.cli.node_connectors import Machine
     from dray.clock import SystemClock
+    from dray.docker_api.engine import Engine
+    from dray.docker_api.listening import inherit_sockets
+    from dray.docker_api.node_sockets import NodeDockerApi
 
     _cancel_on_signals()
     listeners = inherit_sockets(numbers)
     try:
         node_settings = await asyncio.to_thread(settings.result)
         machine = await asyncio.to_thread(Machine, context, node_settings)
-        await NodeDockerApi(machine.access, Engine(str(machine.engine)), SystemClock()).serve(
+        await NodeDockerApi(machine.connector, Engine(str(machine.engine)), SystemClock()).serve(
             listeners
         )
     except asyncio.CancelledError:

@@ -102,10 +102,10 @@ def _end_in_order(context: Context) -> None:
 
 
 async def _run(given: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.docker_api.engine import Engine
     from dray.cli.swarm.importing import apply_plan, chosen_steps, make_plan
     from dray.cli.views.swarm import SwarmPlanView
     from dray.clock import SystemClock
+    from dray.docker_api.engine import Engine
 
     engine = Engine(given.docker_host.removeprefix("unix://"))
     nodes = await _fetch_nodes(context, is_needed=given.apply)

@@ -17,7 +17,7 @@ from dray.errors import AlreadyExists
 
 if TYPE_CHECKING:
     from dray.cli.access.contexts import Contexts
-    from dray.cli.machine.setup import CreatedCluster, HostOptions
+    from dray.host.setup import CreatedCluster, HostOptions
 
 __all__ = ["add_arguments", "run", "save_admin"]
 
@@ -121,7 +121,7 @@ def save_admin(contexts: Contexts, made: CreatedCluster, name: str) -> None:
     """Save a context for the cluster's first admin on this host."""
     from dray.addresses import HostPort
     from dray.cli.access.saving import save_access
-    from dray.cli.machine.setup import ADMIN
+    from dray.host.setup import ADMIN
     from dray.ports import API_PORT
     from dray.views import Role, User
 

@@ -15,8 +15,8 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
-    from dray.cli.machine.legacy_membership import LegacyNode
-    from dray.cli.machine.setup import HostOptions, Setup
+    from dray.host.legacy_membership import LegacyNode
+    from dray.host.setup import HostOptions, Setup
 
 __all__ = ["add_arguments", "add_host_options", "prepare_setup", "run"]
 
@@ -73,12 +73,13 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     from dray.addresses import parse_host_port
-    from dray.cli.access.joining import read_token, wait_for_scheduler
-    from dray.cli.machine.clone_guard import refuse_if_clone
-    from dray.cli.machine.layout import Layout
-    from dray.cli.machine.legacy_membership import read_legacy_node
-    from dray.cli.machine.setup import JoinedNode
+    from dray.cli.access.token_input import read_token
+    from dray.client.joining import wait_for_scheduler
     from dray.errors import InvalidRequest
+    from dray.host.clone_guard import refuse_if_clone
+    from dray.host.layout import Layout
+    from dray.host.legacy_membership import read_legacy_node
+    from dray.host.setup import JoinedNode
     from dray.ports import API_PORT
 
     try:
@@ -116,10 +117,10 @@ def prepare_setup(
     import platform
 
     from dray.cli.dev.cluster import node_name
-    from dray.cli.machine.layout import Layout
-    from dray.cli.machine.member import read_membership
-    from dray.cli.machine.setup import HostOptions, Setup
-    from dray.cli.machine.supervision.services import detect_services
+    from dray.host.layout import Layout
+    from dray.host.member import read_membership
+    from dray.host.setup import HostOptions, Setup
+    from dray.host.supervision.services import detect_services
 
     layout = Layout()
     setup = Setup(layout, detect_services(layout), context.warn)

@@ -10,8 +10,8 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
 if TYPE_CHECKING:
-    from dray.cli.machine.layout import Layout
-    from dray.cli.machine.leaving import CleanupResult, LeaveActions, NodeRegistration
+    from dray.host.layout import Layout
+    from dray.host.leaving import CleanupResult, LeaveActions, NodeRegistration
     from dray.node.cleanup import Former
 
 __all__ = ["add_arguments", "run"]
@@ -50,11 +50,11 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     import os
     import sys
 
-    from dray.cli.machine.clone_guard import find_original
-    from dray.cli.machine.layout import Layout
-    from dray.cli.machine.removal import existing_dray_paths
-    from dray.cli.machine.settings_files import unit_variables
     from dray.errors import FailedPrecondition
+    from dray.host.clone_guard import find_original
+    from dray.host.layout import Layout
+    from dray.host.removal import existing_dray_paths
+    from dray.host.settings_files import unit_variables
 
     if os.geteuid() != 0:
         raise FailedPrecondition("only root can change this machine", hint="sudo dray leave")
@@ -110,8 +110,8 @@ class _LeavingNode:
         *,
         is_copy: bool = False,
     ) -> None:
-        from dray.cli.machine.removal import unused_keep_directory
-        from dray.cli.machine.store.departure import local_etcd_member
+        from dray.host.removal import unused_keep_directory
+        from dray.host.store.departure import local_etcd_member
 
         self._context = context
         self._layout = layout
@@ -128,8 +128,8 @@ class _LeavingNode:
         Raises:
             FailedPrecondition: Tasks or the cluster cannot do without this node.
         """
-        from dray.cli.machine.leaving import check
-        from dray.cli.machine.registry import open_cluster_node
+        from dray.cli.node_registration import open_cluster_node
+        from dray.host.leaving import check
 
         async with open_cluster_node(self._context, self._former) as registry:
             if not self._given.force:
@@ -138,8 +138,8 @@ class _LeavingNode:
 
     async def leave(self) -> CleanupResult:
         """Remove the node from the cluster."""
-        from dray.cli.machine.leaving import LeaveOptions, leave
-        from dray.cli.machine.registry import open_cluster_node
+        from dray.cli.node_registration import open_cluster_node
+        from dray.host.leaving import LeaveOptions, leave
 
         options = LeaveOptions(self._given.force, self._given.timeout)
         if self._is_copy:
@@ -150,10 +150,10 @@ class _LeavingNode:
     def _parts(self, registry: NodeRegistration | None) -> LeaveActions:
         from functools import partial
 
-        from dray.cli.machine.leaving import LeaveActions
-        from dray.cli.machine.live_restore import undo_live_restore
-        from dray.cli.machine.removal import remove_files
-        from dray.cli.machine.supervision.services import detect_services
+        from dray.host.leaving import LeaveActions
+        from dray.host.live_restore import undo_live_restore
+        from dray.host.removal import remove_files
+        from dray.host.supervision.services import detect_services
         from dray.node.cleanup import clean_up
 
         layout, former = self._layout, self._former

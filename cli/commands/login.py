@@ -13,7 +13,7 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
-    from dray.cli.access.joining import JoinResult
+    from dray.client.joining import JoinResult
     from dray.views import User
 
 __all__ = ["add_arguments", "run"]
@@ -36,8 +36,9 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     from dray.addresses import parse_host_port
     from dray.cli.access.contexts import Contexts, check_name, config_directory
-    from dray.cli.access.joining import join_with_token, read_token
     from dray.cli.access.saving import fetch_user, save_access
+    from dray.cli.access.token_input import read_token
+    from dray.client.joining import join_with_token
     from dray.errors import InvalidRequest
     from dray.ports import API_PORT
 

@@ -13,7 +13,7 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
-    from dray.cli.machine.readdressing import ReaddressResult
+    from dray.host.readdressing import ReaddressResult
 
 __all__ = ["add_arguments", "run"]
 
@@ -49,10 +49,10 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     import os
 
     from dray.addresses import HostPort, parse_host_port
-    from dray.cli.machine.layout import Layout
-    from dray.cli.machine.readdressing import Readdressing
-    from dray.cli.machine.supervision.services import detect_services
     from dray.errors import FailedPrecondition, InvalidRequest
+    from dray.host.layout import Layout
+    from dray.host.readdressing import Readdressing
+    from dray.host.supervision.services import detect_services
     from dray.ports import API_PORT
 
     if given.manager and given.alone:

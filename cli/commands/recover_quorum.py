@@ -25,10 +25,10 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     import os
     import sys
 
-    from dray.cli.machine.layout import Layout
-    from dray.cli.machine.readdressing import Readdressing
-    from dray.cli.machine.supervision.services import detect_services
     from dray.errors import FailedPrecondition
+    from dray.host.layout import Layout
+    from dray.host.readdressing import Readdressing
+    from dray.host.supervision.services import detect_services
 
     if not given.yes and not sys.stdin.isatty():
         raise UsageError("there is no terminal to ask for confirmation", hint="add --yes")

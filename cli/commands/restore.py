@@ -44,13 +44,13 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from pathlib import Path
 
     from dray.addresses import is_ip
-    from dray.cli.machine.layout import Layout
-    from dray.cli.machine.store.encryption import Secret, is_encrypted_with_key
-    from dray.cli.machine.store.key_file import read_key_file
-    from dray.cli.machine.store.restore import restore
-    from dray.cli.machine.store.settings import read_member_identity
     from dray.cli.views.text import format_timestamp
     from dray.clock import SystemClock
+    from dray.host.layout import Layout
+    from dray.host.store.encryption import Secret, is_encrypted_with_key
+    from dray.host.store.key_file import read_key_file
+    from dray.host.store.restore import restore
+    from dray.host.store.settings import read_member_identity
     from dray.names import dns_label
 
     layout = Layout()

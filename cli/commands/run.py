@@ -182,8 +182,8 @@ async def _run_daemons(root: Path, context: Context) -> ExitCode:
     import asyncio
     import signal
 
-    from dray.cli.machine.layout import Layout
-    from dray.cli.machine.supervision.foreground import run_daemons
+    from dray.host.layout import Layout
+    from dray.host.supervision.foreground import run_daemons
 
     def say(text: str) -> None:
         print(text, file=context.out, flush=True)

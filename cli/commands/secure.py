@@ -25,11 +25,11 @@ def run(_given: argparse.Namespace, context: Context) -> ExitCode:
 
     from dray.cli.access.contexts import Contexts, config_directory
     from dray.cli.commands.init import save_admin
-    from dray.cli.machine.layout import Layout
-    from dray.cli.machine.legacy_membership import read_legacy_node
-    from dray.cli.machine.setup import ADMIN, HostOptions, Setup
-    from dray.cli.machine.supervision.services import detect_services
     from dray.errors import FailedPrecondition
+    from dray.host.layout import Layout
+    from dray.host.legacy_membership import read_legacy_node
+    from dray.host.setup import ADMIN, HostOptions, Setup
+    from dray.host.supervision.services import detect_services
 
     layout = Layout()
     former = read_legacy_node(layout)

@@ -12,8 +12,8 @@ from dray.cli.compose.local_files import read_source
 from dray.cli.compose.local_mounts import LocalFiles, with_copies
 from dray.cli.compose.mount_plan import ClusterFacts, plan_mounts
 from dray.cli.connection import ask
-from dray.cli.machine.core.proc import local_addresses
 from dray.errors import NotFound
+from dray.host.core.proc import local_addresses
 
 if TYPE_CHECKING:
     from dray.cli.context import Context

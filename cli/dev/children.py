@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final
 
 from dray.cli.dev.idle_timeout import IdleTimeout
-from dray.cli.processes import last_lines, start_process, stop_process
 from dray.errors import FailedPrecondition
+from dray.host.processes import last_lines, start_process, stop_process
 from dray.retry import Backoff
 
 __all__ = ["Child", "ChildSupervisor"]

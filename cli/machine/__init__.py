@@ -1,1 +1,4 @@
-"""Manages the local host's cluster membership: preflight checks, init, join and leave."""
+"""Entry points of `dray.host` under the names that installed units and OS packages start.
+
+Units outlive the release that wrote them, so these names must not change.
+"""

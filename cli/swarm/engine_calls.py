@@ -6,9 +6,9 @@ import json
 from typing import Any
 from urllib.parse import urlencode
 
-from dray.cli.docker_api.core.requests import get_object, get_string
-from dray.cli.docker_api.core.values import Json
-from dray.cli.docker_api.engine import Engine
+from dray.docker_api.core.requests import get_object, get_string
+from dray.docker_api.core.values import Json
+from dray.docker_api.engine import Engine
 from dray.errors import FailedPrecondition, InvalidRequest
 
 __all__ = ["container_of", "request_json", "request_raw", "tasks_of", "with_query"]

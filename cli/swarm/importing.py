@@ -8,8 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.docker_api.cluster import Cluster
-from dray.cli.docker_api.core.names import known_names
+from dray.cli.connector import ContextConnector
 from dray.cli.swarm.core.compose_files import entry_name, stack_files
 from dray.cli.swarm.core.file_checks import find_file_problems, placed_services
 from dray.cli.swarm.core.listing import Stack, SwarmSnapshot, group_into_stacks
@@ -31,14 +30,16 @@ from dray.cli.swarm.output_directory import (
 )
 from dray.cli.swarm.reading import read_swarm
 from dray.compose import Rejected
+from dray.docker_api.cluster import Cluster
+from dray.docker_api.core.names import known_names
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import ProjectSpec, SecretSpec
 
 if TYPE_CHECKING:
     from dray.cli.context import Context
-    from dray.cli.docker_api.engine import Engine
     from dray.client import Client
     from dray.clock import Clock
+    from dray.docker_api.engine import Engine
     from dray.views import Node
 
 _PORT_TAKEOVER_WIRE_MINOR: Final = 5  # first `wire_minor` that takes ports over
@@ -169,7 +170,8 @@ async def apply_plan(
     from dray.cli.swarm.migration import Migrator
     from dray.cli.swarm.swarm_services import SwarmServices
 
-    cluster, swarm = Cluster(context, clock), SwarmServices(engine, clock, timeout_s)
+    cluster = Cluster(ContextConnector(context), clock)
+    swarm = SwarmServices(engine, clock, timeout_s)
     try:
         async with cluster.client() as client:
             await _check_nodes(client)

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from dray.cli.docker_api.core.requests import get_object, get_objects, get_string
-from dray.cli.docker_api.core.values import Json
-from dray.cli.docker_api.engine import Engine
 from dray.cli.swarm.core.listing import SwarmSnapshot
 from dray.cli.swarm.core.suspension import is_suspended, original_service, saved_data_nodes
 from dray.cli.swarm.engine_calls import request_json
+from dray.docker_api.core.requests import get_object, get_objects, get_string
+from dray.docker_api.core.values import Json
+from dray.docker_api.engine import Engine
 
 __all__ = ["read_swarm"]
 

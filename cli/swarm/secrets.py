@@ -17,10 +17,6 @@ from collections.abc import AsyncGenerator, Collection, Mapping
 from pathlib import Path
 from typing import Final
 
-from dray.cli.docker_api.core.answers.log_frames import extract_stdout
-from dray.cli.docker_api.core.requests import get_object, get_string
-from dray.cli.docker_api.core.values import Json
-from dray.cli.docker_api.engine import Engine
 from dray.cli.swarm.engine_calls import (
     container_of,
     request_json,
@@ -29,6 +25,10 @@ from dray.cli.swarm.engine_calls import (
     with_query,
 )
 from dray.clock import Clock
+from dray.docker_api.core.answers.log_frames import extract_stdout
+from dray.docker_api.core.requests import get_object, get_string
+from dray.docker_api.core.values import Json
+from dray.docker_api.engine import Engine
 from dray.errors import DeadlineExceeded, FailedPrecondition
 
 __all__ = ["extract_secrets"]

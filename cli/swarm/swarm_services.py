@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, Final
 
-from dray.cli.docker_api.core.requests import get_object, get_string
-from dray.cli.docker_api.core.values import Json
-from dray.cli.docker_api.engine import Engine
 from dray.cli.swarm.core.local_data import data_constraints, find_service_data
 from dray.cli.swarm.core.suspension import is_suspended, original_service, stopped_spec
 from dray.cli.swarm.engine_calls import request_json, tasks_of, with_query
 from dray.cli.swarm.reading import read_swarm
 from dray.clock import Clock
+from dray.docker_api.core.requests import get_object, get_string
+from dray.docker_api.core.values import Json
+from dray.docker_api.engine import Engine
 from dray.errors import DeadlineExceeded
 
 __all__ = ["SwarmServices"]

@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from dray.cli.machine.layout import Layout
-from dray.cli.machine.supervision.daemons import daemons_of
+from dray.host.layout import Layout
+from dray.host.supervision.daemons import daemons_of
 from dray.ports import PEER_PORT, STORE_PORT
 from tests.e2e.cluster import Cluster, running
 from tests.e2e.machines import machines

@@ -22,7 +22,7 @@ from packaging.utils import canonicalize_name
 from tests.house import tree
 
 # Folders of the source tree that are installed below `dray`: others have modules of these names.
-PROGRAMS: Final = ("scheduler", "node", "cli")
+PROGRAMS: Final = ("scheduler", "node", "cli", "host", "docker_api")
 
 
 @pytest.fixture(scope="module")
@@ -76,7 +76,7 @@ def test_wheel_holds_every_module(wheel: Path) -> None:
     assert expected <= packed, sorted(expected - packed)
     assert "dray/py.typed" in packed
     units = {path.name for path in (tree.TOP / "packaging/systemd").rglob("dray-*")}
-    assert units == {Path(name).name for name in packed if "dray/cli/machine/units/" in name} - {
+    assert units == {Path(name).name for name in packed if "dray/host/units/" in name} - {
         "dray.conf"
     }
 
@@ -86,7 +86,7 @@ def test_an_install_from_git_finds_the_programs() -> None:
     command = ["git", "-c", "safe.directory=*", "ls-files", "-s", "dray", *PROGRAMS]
     listed = subprocess.run(command, cwd=tree.TOP, capture_output=True, text=True, check=True)
     links = {line.split("\t")[1] for line in listed.stdout.splitlines() if line[:6] == "120000"}
-    assert links == {*(f"dray/{program}" for program in PROGRAMS), "cli/machine/units"}
+    assert links == {*(f"dray/{program}" for program in PROGRAMS), "host/units"}
 
 
 def test_wheel_works_without_the_source_tree(wheel: Path, tmp_path: Path) -> None:
@@ -174,7 +174,7 @@ def test_extras(about: Message, extras: set[str], present: set[str], absent: set
 
 
 def test_programs_are_imported_by_one_name() -> None:
-    """No module imports `scheduler`, `node` or `cli` as such: it would be loaded twice."""
+    """No module imports a program by its directory's name: it would be loaded twice."""
     found = [
         tree.shown(path, node.lineno, ast.unparse(node))
         for path in tree.modules()

@@ -81,7 +81,7 @@ def test_modules_are_short() -> None:
 
 
 def test_no_handler_takes_every_error() -> None:
-    """In the four packages only the listed supervisors catch everything."""
+    """In the source packages only the listed supervisors catch everything."""
     found = [
         tree.shown(path, handler.lineno, f"{name} catches every error; name those it expects")
         for path in tree.modules()

@@ -13,11 +13,11 @@ from typing import Final
 
 import pytest
 
-from dray.cli.docker_api.serving import CONNECTIONS_MAX
-from dray.cli.machine.core.units import unit_text
-from dray.cli.machine.layout import Layout
-from dray.cli.machine.supervision.daemons import daemons_of
-from dray.cli.machine.supervision.services import PACKAGED_UNITS
+from dray.docker_api.serving import CONNECTIONS_MAX
+from dray.host.core.units import unit_text
+from dray.host.layout import Layout
+from dray.host.supervision.daemons import daemons_of
+from dray.host.supervision.services import PACKAGED_UNITS
 from dray.node.settings import NodeSettings
 from dray.scheduler.settings import SchedulerSettings
 from dray.settings import DaemonSettings

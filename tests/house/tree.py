@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 TOP: Final = Path(__file__).resolve().parents[2]
-PACKAGES: Final = ("dray", "scheduler", "node", "cli")
+PACKAGES: Final = ("dray", "scheduler", "node", "cli", "host", "docker_api")
 GENERATED_MARK: Final = "_pb2"
 
 

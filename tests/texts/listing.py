@@ -15,7 +15,7 @@ from typing import Final
 __all__ = ["Text", "lines", "texts"]
 
 TOP: Final = Path(__file__).parents[2]
-FOLDERS: Final = ("cli", "dray", "node", "scheduler")
+FOLDERS: Final = ("cli", "docker_api", "dray", "host", "node", "scheduler")
 GENERATED: Final = "dray/api/"
 # Words of programs: patterns, formats, keys, labels, paths, names of things.
 _PROSE: Final = re.compile(r"[a-z{…}’']+[,;:]? [a-zA-Z{`(-]")

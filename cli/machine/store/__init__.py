@@ -1,1 +1,1 @@
-"""Operates the managed etcd on this host: settings, certificates, membership and backups."""
+"""The entry point of the etcd unit."""

@@ -1,56 +1,9 @@
-"""Renews etcd's certificate if due, then execs etcd: `python -m … SETTINGS`.
+"""Starts etcd: `python -m dray.cli.machine.store.start SETTINGS`."""
 
-Managers hold the CA's key, so one that was off for years recovers by itself.
-"""
-
-from __future__ import annotations
-
-import os
 import sys
-import time
 from pathlib import Path
-from typing import Final
 
-from dray.access.ca_rotation import EtcdStartRecord
-from dray.cli.machine.layout import Layout
-from dray.cli.machine.store.certificate import renew_store_certificate
-from dray.cli.machine.store.settings import read_member_identity, store_command
-from dray.clock import SystemClock
-from dray.errors import DrayError
-from dray.local_addresses import is_local_address
-from dray.superseded import read_superseded
-
-__all__ = ["main"]
-
-POLL_INTERVAL_S: Final = 2.0
-
-
-def main(settings: Path) -> None:
-    """Renew the certificate if it is due, and replace this process with etcd."""
-    layout = Layout(settings.parents[2])
-    assert layout.store_settings == settings, settings
-    _wait_while_superseded(layout)
-    if (address := read_member_identity(layout)[1]) and not is_local_address(address):
-        # With `ip_nonlocal_bind`, a copy of the disk would take the original's place among peers.
-        sys.exit(f"dray: this host does not have etcd's address {address}: run `dray readdress`")
-    try:
-        renew_store_certificate(layout, SystemClock().unix_s())
-    except DrayError as error:  # the present one may do for now
-        print(f"dray: {error}", file=sys.stderr, flush=True)
-    try:
-        EtcdStartRecord.note(layout.store_identity.ca)
-    except (DrayError, OSError) as error:  # etcd itself says what it cannot read
-        print(f"dray: {error}", file=sys.stderr, flush=True)
-    command = store_command(settings)
-    os.execvp(command[0], command)  # noqa: S606  (a list of words, no shell)
-
-
-def _wait_while_superseded(layout: Layout) -> None:
-    if marker := read_superseded(layout.store_data):
-        print(f"dray: {marker.problem}; {marker.hint}", file=sys.stderr, flush=True)
-    while read_superseded(layout.store_data):
-        time.sleep(POLL_INTERVAL_S)
-
+from dray.host.store.start import main
 
 if __name__ == "__main__":
     main(Path(sys.argv[1]))

@@ -8,14 +8,14 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from dray.cli.docker_api.core.compose_conversion import ComposeFileBuilder, KnownNames
-from dray.cli.docker_api.core.names import ProjectNames
-from dray.cli.docker_api.core.requests import get_object, get_objects, get_string, get_string_map
-from dray.cli.docker_api.core.values import Json
 from dray.cli.swarm.core.listing import Stack, SwarmSnapshot, stack_of
 from dray.cli.swarm.core.local_data import Data, data_constraints, find_service_data, is_global
 from dray.cli.swarm.core.node_mapping import SwarmNode, translate_constraints
 from dray.cli.swarm.core.tidy import simplify_compose_file
+from dray.docker_api.core.compose_conversion import ComposeFileBuilder, KnownNames
+from dray.docker_api.core.names import ProjectNames
+from dray.docker_api.core.requests import get_object, get_objects, get_string, get_string_map
+from dray.docker_api.core.values import Json
 from dray.errors import InvalidRequest, NotFound
 from dray.model import ConfigSpec, NetworkSpec, SecretSpec, VolumeSpec
 from dray.templates.swarm import has_placeholders

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from dray.cli.docker_api.core.names import NO_STACK, STACK_LABEL
-from dray.cli.docker_api.core.requests import get_object, get_string, get_string_map
-from dray.cli.docker_api.core.values import Json
 from dray.compose.canonical.implied import project_name_of
+from dray.docker_api.core.names import NO_STACK, STACK_LABEL
+from dray.docker_api.core.requests import get_object, get_string, get_string_map
+from dray.docker_api.core.values import Json
 
 __all__ = [
     "Stack",

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cli.docker_api.core.requests import get_object, get_objects, get_string, get_string_map
-from dray.cli.docker_api.core.values import Json
 from dray.cli.swarm.core.listing import SwarmSnapshot, host_name, is_down
+from dray.docker_api.core.requests import get_object, get_objects, get_string, get_string_map
+from dray.docker_api.core.values import Json
 from dray.model import is_everywhere
 
 __all__ = [

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from dray.cli.docker_api.core.requests import get_object, get_string, get_string_map
-from dray.cli.docker_api.core.values import Json
 from dray.cli.swarm.core.listing import host_name, is_down
+from dray.docker_api.core.requests import get_object, get_string, get_string_map
+from dray.docker_api.core.values import Json
 from dray.model import Availability
 from dray.names import dns_label
 from dray.views import Node

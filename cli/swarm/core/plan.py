@@ -6,11 +6,11 @@ import enum
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from dray.cli.docker_api.core.requests import get_object, get_objects, get_string
-from dray.cli.docker_api.core.values import Json
 from dray.cli.swarm.core.listing import Stack, SwarmSnapshot
 from dray.cli.swarm.core.local_data import active_tasks, find_service_data, is_global, lost_nodes
 from dray.cli.swarm.core.node_mapping import SwarmNode
+from dray.docker_api.core.requests import get_object, get_objects, get_string
+from dray.docker_api.core.values import Json
 from dray.templates.swarm import ValueScope, value_scope
 
 __all__ = [

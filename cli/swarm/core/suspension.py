@@ -6,8 +6,8 @@ import json
 from collections.abc import Iterable
 from typing import Final
 
-from dray.cli.docker_api.core.requests import get_object, get_string_map
-from dray.cli.docker_api.core.values import Json
+from dray.docker_api.core.requests import get_object, get_string_map
+from dray.docker_api.core.values import Json
 
 __all__ = ["is_suspended", "original_service", "saved_data_nodes", "stopped_spec"]
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from dray.cli.docker_api.core.values import Json
+from dray.docker_api.core.values import Json
 from dray.units import format_bytes, format_cpus, format_duration, parse_cpus, parse_duration
 
 __all__ = ["simplify_compose_file"]

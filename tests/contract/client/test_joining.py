@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from dray.access.authority import Authority
-from dray.cli.access.joining import join_with_token
-from dray.cli.machine.layout import Layout
-from dray.cli.machine.steps import SetupSteps
-from dray.cli.machine.supervision.services import ForegroundServices
+from dray.client.joining import join_with_token
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
+from dray.host.layout import Layout
+from dray.host.steps import SetupSteps
+from dray.host.supervision.services import ForegroundServices
 from dray.views import TokenKind
 from tests.builders import CLUSTER_ID, an_id, node_id
 from tests.contract.client.rig import cluster, with_nodes

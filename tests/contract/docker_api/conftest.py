@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.docker_api.listening import listen_on_unix_socket
+from dray.docker_api.listening import listen_on_unix_socket
 from tests.engine_double import EngineDouble
 
 

@@ -9,12 +9,13 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 from dray.addresses import HostPort
+from dray.cli.connector import ContextConnector
 from dray.cli.context import Context
-from dray.cli.docker_api.cluster import Cluster
-from dray.cli.docker_api.engine import Engine
-from dray.cli.docker_api.serving import DockerApi
 from dray.cli.settings import CliSettings
 from dray.clock import SystemClock
+from dray.docker_api.cluster import Cluster
+from dray.docker_api.engine import Engine
+from dray.docker_api.serving import DockerApi
 from tests.engine_double import EngineDouble
 
 __all__ = ["serving"]
@@ -35,7 +36,7 @@ async def serving(
     """
     settings = settings or CliSettings(hosts=tuple(hosts))
     clock = SystemClock()
-    cluster = Cluster(Context(settings, io.StringIO(), io.StringIO()), clock)
+    cluster = Cluster(ContextConnector(Context(settings, io.StringIO(), io.StringIO())), clock)
     api = DockerApi(cluster, Engine(str(engine.path)), clock, is_read_only=is_read_only)
     async with engine.serving():
         running = asyncio.create_task(api.serve(listener))

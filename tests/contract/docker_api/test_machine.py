@@ -15,8 +15,8 @@ import pytest
 from dray.access.authority import Authority, key_pem, new_key
 from dray.access.files import write_certificate
 from dray.access.identity import SERVER_NAME, Identity, IdentityKind
-from dray.cli.docker_api.listening import listen_on_unix_socket
 from dray.clock import SystemClock
+from dray.docker_api.listening import listen_on_unix_socket
 from dray.tls import Tls, TlsFiles
 from dray.views import Role, User
 from tests.builders import a_service, node_id

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from dray.addresses import HostPort
-from dray.cli.docker_api.listening import listen_on_unix_socket
+from dray.docker_api.listening import listen_on_unix_socket
 from dray.errors import FailedPrecondition
 from tests.contract.docker_api.rig import serving
 from tests.engine_double import EngineDouble

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.docker_api.core.names import service_id
-from dray.cli.docker_api.reads import ReadHandlers
 from dray.client import Client
+from dray.docker_api.core.names import service_id
+from dray.docker_api.reads import ReadHandlers
 from dray.model import (
     Event,
     EventKind,

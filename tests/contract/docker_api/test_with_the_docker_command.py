@@ -13,10 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from dray.cli.connector import ContextConnector
 from dray.cli.context import Context
-from dray.cli.docker_api.cluster import Cluster as ClusterReader
 from dray.cli.settings import CliSettings
 from dray.clock import SystemClock
+from dray.docker_api.cluster import Cluster as ClusterReader
 from dray.errors import Unavailable
 from dray.model import Event, EventKind, EventLevel
 from dray.views import LogLine, LogLines, LogStream
@@ -163,7 +164,9 @@ async def test_certificates_are_read_anew_now_and_then() -> None:
     clock = LaterClock()
     async with cluster() as made:
         settings = CliSettings(hosts=(made.first.address,))
-        reader = ClusterReader(Context(settings, io.StringIO(), io.StringIO()), clock)
+        reader = ClusterReader(
+            ContextConnector(Context(settings, io.StringIO(), io.StringIO())), clock
+        )
         async with reader.client() as first:
             async with reader.client() as same:
                 assert same is first

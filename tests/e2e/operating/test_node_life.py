@@ -23,7 +23,7 @@ from tests.lab.fixtures import LabFactory
 from tests.lab.process import program_path
 
 REPO: Final = Path(__file__).parents[3]
-PACKAGES: Final = ("cli", "dray", "node", "scheduler")
+PACKAGES: Final = ("cli", "docker_api", "dray", "host", "node", "scheduler")
 NEXT_VERSION: Final = "0.1.0.dev1"
 COPY_BYTES: Final = 50 * 1024**2
 REPLICAS: Final = 4

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.machine.layout import Layout
-from dray.cli.machine.supervision.control import ask, listening, serve
-from dray.cli.machine.supervision.daemons import Daemon
-from dray.cli.machine.supervision.services import ForegroundServices, control_socket
-from dray.cli.machine.supervision.supervisor import STOP_ORDER, Supervisor
-from dray.cli.processes import DRAY
+from dray.host.layout import Layout
+from dray.host.processes import DRAY
+from dray.host.supervision.control import ask, listening, serve
+from dray.host.supervision.daemons import Daemon
+from dray.host.supervision.services import ForegroundServices, control_socket
+from dray.host.supervision.supervisor import STOP_ORDER, Supervisor
 from dray.retry import Backoff
 
 LIMIT_S = 30.0

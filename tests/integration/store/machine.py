@@ -10,15 +10,15 @@ from pathlib import Path
 
 from dray.access.authority import Authority
 from dray.access.ca_rotation import CaBundle
-from dray.cli.machine.layout import Layout
-from dray.cli.machine.store.certificate import issue_store_certificate, write_store_authority
-from dray.cli.machine.store.settings import (
+from dray.clock import SystemClock
+from dray.host.layout import Layout
+from dray.host.store.certificate import issue_store_certificate, write_store_authority
+from dray.host.store.settings import (
     LOOPBACK,
     client_url,
     store_command,
     store_settings,
 )
-from dray.clock import SystemClock
 from dray.tls import Tls
 from tests.lab.process import Process, spawn
 

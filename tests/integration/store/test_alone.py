@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.machine.store.single_member import make_single_member
 from dray.errors import Unavailable
+from dray.host.store.single_member import make_single_member
 from dray.scheduler.init import run_init
 from tests.integration.store.machine import StoreMachine, machines
 from tests.integration.store.test_members import found, join, write

@@ -13,11 +13,11 @@ import pytest
 
 from dray.addresses import parse_service_url
 from dray.cli.app import main
-from dray.cli.machine.layout import Layout
-from dray.cli.machine.store.backup import backup
-from dray.cli.machine.store.encryption import Secret
-from dray.cli.machine.store.restore import restore
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
+from dray.host.layout import Layout
+from dray.host.store.backup import backup
+from dray.host.store.encryption import Secret
+from dray.host.store.restore import restore
 from dray.model import ClusterRecord
 from dray.scheduler.init import run_init
 from dray.scheduler.store.core.codec import decode_as
@@ -194,8 +194,8 @@ def test_the_commands_save_and_restore(
     secret.write_text(f"{PASSPHRASE}\n")
     folder.mkdir()
     (folder / "dray-20200101T000000Z.backup").touch()
-    monkeypatch.setattr("dray.cli.machine.layout.Layout", lambda: manager.layout)
-    monkeypatch.setattr("dray.cli.machine.store.backup.LOOPBACK", manager.address)
+    monkeypatch.setattr("dray.host.layout.Layout", lambda: manager.layout)
+    monkeypatch.setattr("dray.host.store.backup.LOOPBACK", manager.address)
     flags = ["--passphrase-file", str(secret)]
     assert main(["backup", str(folder), "--keep", "1", *flags]) == 0
     assert "dray-20200101T000000Z.backup: removed" in capsys.readouterr().out

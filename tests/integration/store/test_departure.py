@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.machine.layout import Layout
-from dray.cli.machine.store.departure import LocalEtcdMember, local_etcd_member
-from dray.cli.machine.store.members import join_store, promote_member
 from dray.errors import FailedPrecondition
+from dray.host.layout import Layout
+from dray.host.store.departure import LocalEtcdMember, local_etcd_member
+from dray.host.store.members import join_store, promote_member
 from tests.integration.store.machine import StoreMachine, machines
 
 

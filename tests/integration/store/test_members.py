@@ -16,18 +16,18 @@ import pytest
 from dray.access.authority import Authority
 from dray.access.ca_rotation import CaBundle
 from dray.addresses import parse_service_url
-from dray.cli.machine.store.certificate import (
+from dray.errors import AlreadyExists, DrayError, FailedPrecondition, NotFound
+from dray.host.store.certificate import (
     issue_store_certificate,
     read_store_authority,
 )
-from dray.cli.machine.store.members import (
+from dray.host.store.members import (
     has_etcd_data,
     join_store,
     move_member,
     promote_member,
     remove_member,
 )
-from dray.errors import AlreadyExists, DrayError, FailedPrecondition, NotFound
 from dray.ports import STORE_PORT
 from dray.scheduler.store.etcd import EtcdLimits, EtcdStore
 from dray.scheduler.store.etcd.member_sync import current_status

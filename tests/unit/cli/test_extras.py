@@ -28,7 +28,7 @@ def test_modules_import_without_extras() -> None:
     """So the preflight checks can report what is missing, and a worker needs no numpy."""
     done = run_without_extras(
         "import importlib, pkgutil\n"
-        "for name in ('dray.cli',):\n"
+        "for name in ('dray.cli', 'dray.host', 'dray.docker_api'):\n"
         "    path = importlib.import_module(name).__path__\n"
         "    for found in pkgutil.walk_packages(path, name + '.'):\n"
         "        importlib.import_module(found.name)\n"

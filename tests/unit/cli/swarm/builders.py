@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-from dray.cli.docker_api.core.names import STACK_LABEL
-from dray.cli.docker_api.core.values import Json
+from dray.docker_api.core.names import STACK_LABEL
+from dray.docker_api.core.values import Json
 
 __all__ = ["a_file", "a_listed_service", "a_listed_task", "a_mount", "a_network", "a_swarm_node"]
 

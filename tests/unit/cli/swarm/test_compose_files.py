@@ -9,16 +9,15 @@ from typing import Any
 
 import pytest
 
-from dray.cli.docker_api.core.names import known_names
-from dray.cli.docker_api.core.service_requests import new_service
-from dray.cli.docker_api.core.values import Json, object_id
 from dray.cli.swarm.core.compose_files import StackFiles, stack_files
 from dray.cli.swarm.core.listing import SwarmSnapshot, group_into_stacks
 from dray.cli.swarm.core.node_mapping import match_nodes
 from dray.compose import Loaded, LoadRequest, load
 from dray.compose.canonical.yaml_output import yaml_text
+from dray.docker_api.core.names import known_names
+from dray.docker_api.core.service_requests import new_service
+from dray.docker_api.core.values import Json, object_id
 from dray.model import ProjectSpec
-from tests.unit.cli.docker_api.test_services import NAMES, PROJECT, SPEC
 from tests.unit.cli.swarm.builders import (
     a_file,
     a_listed_service,
@@ -27,6 +26,7 @@ from tests.unit.cli.swarm.builders import (
     a_network,
     a_swarm_node,
 )
+from tests.unit.docker_api.test_services import NAMES, PROJECT, SPEC
 
 PATH = "/swarm/shop/compose.yaml"
 NODES = tuple(map(a_swarm_node, ("n1", "n2", "n3")))

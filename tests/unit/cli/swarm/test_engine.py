@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from dray.cli.docker_api.core.answers.log_frames import frame
-from dray.cli.docker_api.engine import EngineReply
 from dray.cli.swarm.core.suspension import original_service, stopped_spec
 from dray.cli.swarm.reading import read_swarm
 from dray.cli.swarm.secrets import extract_secrets
 from dray.cli.swarm.swarm_services import SwarmServices
+from dray.docker_api.core.answers.log_frames import frame
+from dray.docker_api.engine import EngineReply
 from dray.errors import FailedPrecondition, InvalidRequest
 from tests.unit.cli.swarm.builders import (
     a_file,

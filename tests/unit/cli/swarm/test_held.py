@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.docker_api.core.values import Json
 from dray.cli.swarm.core.suspension import (
     is_suspended,
     original_service,
     saved_data_nodes,
     stopped_spec,
 )
+from dray.docker_api.core.values import Json
 from tests.unit.cli.swarm.builders import a_listed_service
 
 

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from dray.cli.context import Context
-from dray.cli.docker_api.core.values import Json
 from dray.cli.settings import CliSettings
 from dray.cli.swarm.core.plan import Plan
 from dray.cli.swarm.importing import chosen_steps, make_plan
 from dray.cli.swarm.output_directory import freeze_stack_files
+from dray.docker_api.core.values import Json
 from dray.errors import FailedPrecondition
 from tests.unit.cli.swarm.builders import a_listed_service, a_network
 from tests.unit.cli.swarm.test_engine import FakeEngine

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from dray.cli.docker_api.core.values import Json
 from dray.cli.swarm.core.listing import SwarmSnapshot, group_into_stacks
 from dray.cli.swarm.core.node_mapping import match_nodes
 from dray.cli.swarm.core.plan import (
@@ -17,6 +16,7 @@ from dray.cli.swarm.core.plan import (
     plan_migration,
 )
 from dray.cli.views.swarm import SwarmPlanView
+from dray.docker_api.core.values import Json
 from dray.model import Availability, NodeCondition
 from dray.views import Node
 from tests.builders import a_node, an_info

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from dray.cli.commands import backup
-from dray.cli.machine.layout import Layout
 from dray.clock import ManualClock, SystemClock
+from dray.host.layout import Layout
 from dray.log import get_logger
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import SchedulerId

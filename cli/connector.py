@@ -1,0 +1,45 @@
+"""Connects `dray.docker_api` to the cluster with a command's settings."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass, replace
+
+from dray.addresses import HostPort
+from dray.cli.connection import connected, refresh_context
+from dray.cli.context import Context
+from dray.client import Client
+from dray.names import TaskId
+
+__all__ = ["ContextConnector"]
+
+
+@dataclass(frozen=True, slots=True)
+class ContextConnector:
+    """Implements `dray.docker_api.cluster.Connector`.
+
+    Attributes:
+        context: The connection settings.
+        for_task: The local task on whose behalf it connects, with the node's certificate.
+        renewed: Returns the settings for reconnecting, from the previous ones and the scheduler to
+            try first; blocks.
+    """
+
+    context: Context
+    for_task: TaskId | None = None
+    renewed: Callable[[Context, HostPort], Context] = refresh_context
+
+    @property
+    def key(self) -> Hashable:
+        """The addresses and the credentials."""
+        settings = self.context.settings
+        return settings.hosts, settings.tls_cert, settings.insecure
+
+    def connect(self) -> AbstractAsyncContextManager[Client]:
+        """Return a context manager that opens a client and closes it."""
+        return connected(self.context, for_task=self.for_task)
+
+    def refresh(self, host: HostPort) -> ContextConnector:
+        """Return a connector whose settings were read again. Blocks."""
+        return replace(self, context=self.renewed(self.context, host))

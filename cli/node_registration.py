@@ -1,0 +1,139 @@
+"""Drains and removes this host's node for `dray leave`, with whichever credentials permit it."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Iterator, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final, Protocol
+
+from dray.addresses import HostPort
+from dray.cli.connection import connected
+from dray.cli.context import Context
+from dray.cli.settings import CliSettings
+from dray.cli.wait.drained import describe_unmovable_tasks
+from dray.errors import DrayError, NotFound
+from dray.model import Availability
+from dray.views import SlotState
+
+if TYPE_CHECKING:
+    from dray.client import Client
+    from dray.tls import TlsFiles
+
+__all__ = ["ClusterNode", "Node", "open_cluster_node"]
+
+_HAS_CONTAINER: Final = frozenset(
+    {SlotState.STARTING, SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.STOPPING}
+)
+
+
+class Node(Protocol):
+    """The node daemon's stored identity and connection settings; see `dray.node.cleanup.Former`."""
+
+    @property
+    def node_id(self) -> str:
+        """Its id."""
+
+    @property
+    def cluster_id(self) -> str:
+        """Its cluster."""
+
+    @property
+    def schedulers(self) -> tuple[HostPort, ...]:
+        """The cluster's schedulers."""
+
+    @property
+    def tls(self) -> TlsFiles | None:
+        """The daemon's TLS files."""
+
+    @property
+    def is_insecure(self) -> bool:
+        """Whether the daemon connects without TLS."""
+
+
+class ClusterNode:
+    """A node of a cluster; a `Registry` of `dray.host.leaving`."""
+
+    def __init__(self, client: Client, node_id: str) -> None:
+        """Refer to a node by its id."""
+        self._client = client
+        self._node_id = node_id
+
+    async def stays(self) -> str:
+        """Return which tasks could not move away, as a sentence; empty: all can."""
+        with contextlib.suppress(NotFound):
+            return await describe_unmovable_tasks(self._client, self._node_id)
+        return ""
+
+    async def drain(self) -> None:
+        """Let the cluster move the tasks away."""
+        with contextlib.suppress(NotFound):
+            await self._client.update_node(self._node_id, availability=Availability.DRAIN)
+
+    async def services(self) -> Sequence[str]:
+        """Return the services that still have tasks here, one for each task."""
+        with contextlib.suppress(NotFound):
+            tasks = (await self._client.list_tasks(node=self._node_id)).tasks
+            return [
+                f"{task.slot.project}/{task.slot.service}"
+                for task in tasks
+                if task.state in _HAS_CONTAINER
+            ]
+        return ()
+
+    async def remove(self) -> None:
+        """Remove the node for good; its daemon may still run."""
+        with contextlib.suppress(NotFound):
+            await self._client.remove_node(self._node_id, force=True)
+
+
+@contextlib.asynccontextmanager
+async def open_cluster_node(context: Context, node: Node) -> AsyncIterator[ClusterNode | None]:
+    """Yield a handle for changing the node; None if the cluster is unreachable or refuses.
+
+    The daemon's credentials are tried first, then the user's.
+    """
+    for settings in _candidate_settings(context.settings, node) if node.node_id else ():
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                client = await stack.enter_async_context(
+                    connected(replace(context, settings=settings))
+                )
+                is_ours = await _may_change(client, node)
+            except (DrayError, OSError):
+                continue
+            if is_ours:
+                yield ClusterNode(client, node.node_id)
+                return
+    yield None
+
+
+def _candidate_settings(user_settings: CliSettings, node: Node) -> Iterator[CliSettings]:
+    tls = node.tls
+    yield replace(
+        user_settings,
+        hosts=node.schedulers,
+        insecure=node.is_insecure,
+        tls_cert=None if tls is None else tls.cert,
+        tls_key=None if tls is None else tls.key,
+        tls_ca=None if tls is None else tls.ca,
+        context=None,
+        problem=None,
+    )
+    yield user_settings
+
+
+async def _may_change(client: Client, node: Node) -> bool:
+    """Return whether this is the node's cluster, and it would let us drain the node.
+
+    Raises:
+        DrayError: It does not respond, or does not let us.
+    """
+    from dray.client import Write
+
+    cluster = (await client.get_cluster_info()).cluster
+    if cluster is None or cluster.cluster_id != node.cluster_id:
+        return False
+    with contextlib.suppress(NotFound):  # removed by an earlier run
+        await client.update_node(node.node_id, Write(dry_run=True), availability=Availability.DRAIN)
+    return True

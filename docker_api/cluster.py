@@ -1,0 +1,209 @@
+"""Gives the Docker API server a shared cluster client and caches of what it reads.
+
+A `Connector` supplies the addresses and the certificate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, Protocol, TypeVar
+
+from dray.addresses import HostPort
+from dray.client import Client
+from dray.clock import Clock
+from dray.docker_api.core.answers.cluster_objects import StoredProject
+from dray.docker_api.core.names import ProjectNames
+from dray.errors import NotFound, Unavailable
+from dray.model import AttemptReport, ClusterRecord, ProjectSpec, ServiceKey, ServiceRecord
+from dray.names import TaskId
+from dray.views import ResponseHeader, Task
+
+__all__ = ["Cluster", "Connector"]
+
+_CLIENT_LIFETIME_S: Final = 600.0  # then it is replaced, to pick up renewed certificates
+_LEADER_TIMEOUT_S: Final = 20.0  # an election takes 3 to 8 s
+_POLL_INTERVAL_S: Final = 0.25
+_CONCURRENT_FETCHES_MAX: Final = 16  # projects that are fetched at the same time
+_REVISIONS_MAX: Final = 1_000  # kept in memory
+_REPORTS_MAX: Final = 100_000
+
+
+class Connector(Protocol):
+    """Opens clients of the cluster with one caller's credentials."""
+
+    @property
+    def key(self) -> Hashable:
+        """A value that is equal for connectors with the same addresses and credentials."""
+
+    def connect(self) -> contextlib.AbstractAsyncContextManager[Client]:
+        """Return a context manager that opens a client and closes it."""
+
+    def refresh(self, host: HostPort) -> Connector:
+        """Return the connector for reconnecting; `host` is the last scheduler used. Blocks."""
+
+
+class _Reply(Protocol):
+    @property
+    def header(self) -> ResponseHeader: ...
+
+
+_R = TypeVar("_R", bound=_Reply)
+
+
+@dataclass(slots=True)
+class _SharedClient:
+    """A client, the time until which it takes new calls, and its number of calls in progress."""
+
+    client: Client
+    stack: contextlib.AsyncExitStack
+    until_s: float
+    users: int = 0
+
+
+class Cluster:
+    """Cached access to the cluster, with the permissions of the connector's user."""
+
+    def __init__(self, connector: Connector, clock: Clock) -> None:
+        """Connect on first use."""
+        self._connector = connector
+        self._clock = clock
+        self._newest: _SharedClient | None = None
+        self._connecting = asyncio.Lock()
+        self._record: ClusterRecord | None = None
+        self._projects: dict[str, StoredProject] = {}
+        self._revisions: dict[tuple[ServiceKey, int], ServiceRecord] = {}
+        self._reports: dict[TaskId, AttemptReport] = {}
+
+    # --- connections ---
+
+    @contextlib.asynccontextmanager
+    async def client(self) -> AsyncGenerator[Client, None]:
+        """Yield the shared client."""
+        shared = await self._get_shared_client()
+        shared.users += 1
+        try:
+            yield shared.client
+        except Unavailable:
+            shared.until_s = self._clock.monotonic_s()  # the schedulers may be elsewhere by now
+            raise
+        finally:
+            shared.users -= 1
+            if shared is not self._newest and not shared.users:
+                await shared.stack.aclose()
+
+    async def _get_shared_client(self) -> _SharedClient:
+        async with self._connecting:
+            old, now_s = self._newest, self._clock.monotonic_s()
+            if old is not None and now_s < old.until_s:
+                return old
+            if old is not None:
+                host = old.client.channels.host
+                self._connector = await asyncio.to_thread(self._connector.refresh, host)
+            stack = contextlib.AsyncExitStack()
+            client = await stack.enter_async_context(self._connector.connect())
+            self._newest = _SharedClient(client, stack, now_s + _CLIENT_LIFETIME_S)
+            if old is not None and not old.users:
+                await old.stack.aclose()
+            return self._newest
+
+    async def close(self) -> None:
+        """Close the client."""
+        if self._newest is not None:
+            await self._newest.stack.aclose()
+            self._newest = None
+
+    # --- reading ---
+
+    async def observed(self, call: Callable[[], Awaitable[_R]]) -> _R:
+        """Repeat a call until its response includes observed task state, which needs a leader.
+
+        Raises:
+            Unavailable: There is none.
+        """
+        deadline_s = self._clock.monotonic_s() + _LEADER_TIMEOUT_S
+        while not (reply := await call()).header.is_observed:
+            if self._clock.monotonic_s() >= deadline_s:
+                raise Unavailable(
+                    "the cluster has no leader, so the state of its tasks is unknown",
+                    hint="see `dray status`",
+                )
+            await self._clock.sleep(_POLL_INTERVAL_S)
+        return reply
+
+    async def record(self, client: Client) -> ClusterRecord:
+        """Return the cluster's record, fetched once."""
+        if self._record is None:
+            self._record = (await client.get_cluster_info()).cluster
+        assert self._record is not None
+        return self._record
+
+    async def projects(self, client: Client) -> Sequence[StoredProject]:
+        """Return all projects; only those that have changed are fetched."""
+        semaphore = asyncio.Semaphore(_CONCURRENT_FETCHES_MAX)
+
+        async def fetch(name: str) -> StoredProject | None:
+            async with semaphore:
+                try:
+                    reply = await client.get_project(name, with_environment=False)
+                except NotFound:  # it has just gone
+                    return None
+            assert reply.project is not None
+            return StoredProject(
+                reply.project, replace(reply.spec or ProjectSpec(name), services=())
+            )
+
+        listed = (await client.list_projects()).projects
+        kept = {
+            project.name: self._projects[project.name]
+            for project in listed
+            if project.name in self._projects
+            and self._projects[project.name].project.revision == project.revision
+        }
+        missing = [project.name for project in listed if project.name not in kept]
+        fetched = await asyncio.gather(*map(fetch, missing))
+        projects = kept | {stored.spec.name: stored for stored in fetched if stored is not None}
+        self._projects = projects
+        return [projects[name] for name in sorted(projects)]
+
+    async def names(self, client: Client) -> Callable[[str], ProjectNames]:
+        """Return a function that gives the resource names of a project."""
+        by_project = {
+            stored.spec.name: ProjectNames.of(stored.spec) for stored in await self.projects(client)
+        }
+        return lambda name: by_project.get(name) or ProjectNames.of(ProjectSpec(name))
+
+    async def revision(self, client: Client, newest: ServiceRecord, number: int) -> ServiceRecord:
+        """Return a revision of a service; the newest if that one is not kept any more."""
+        if number in (0, newest.revision):
+            return newest
+        key = (ServiceKey(newest.project, newest.spec.name), number)
+        if key not in self._revisions:
+            try:
+                reply = await client.get_service(newest.project, newest.spec.name, number)
+            except NotFound:
+                return newest
+            assert reply.service is not None
+            if len(self._revisions) >= _REVISIONS_MAX:
+                self._revisions.clear()
+            self._revisions[key] = reply.service.record
+        return self._revisions[key]
+
+    def with_last_reports(self, tasks: Sequence[Task]) -> list[Task]:
+        """Return the tasks, filling in the last known report where the current one is missing.
+
+        After an election the nodes need a moment to reconnect. A load balancer that uses this API
+        must not conclude that the containers are gone.
+        """
+        completed = []
+        for task in tasks:
+            if task.task_id is not None and task.observed is not None:
+                if len(self._reports) >= _REPORTS_MAX:
+                    self._reports.clear()
+                self._reports[task.task_id] = task.observed
+            elif task.task_id in self._reports:
+                task = replace(task, observed=self._reports[task.task_id])
+            completed.append(task)
+        return completed

@@ -1,0 +1,115 @@
+"""Builds the `/info`, `/swarm` and `/version` responses, presenting the cluster as a Swarm."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from dray import __version__
+from dray.docker_api.core.values import Json, timestamp
+from dray.model import ClusterRecord
+from dray.names import NodeId
+from dray.ports import TUNNEL_PORT
+from dray.views import Node
+
+__all__ = [
+    "API_VERSION",
+    "VERSION_WITHOUT_ENGINE",
+    "add_dray_component",
+    "swarm_info",
+    "swarm_inspect",
+    "unreachable_info",
+]
+
+API_VERSION: Final = "1.52"
+"""The newest API version that is advertised when no engine is there to report its own."""
+
+_JOIN_HINT: Final = "none: run `dray token` on a machine of the cluster, for `dray join`"
+
+VERSION_WITHOUT_ENGINE: Final[Json] = {
+    "Platform": {"Name": "dray"},
+    "Version": __version__,
+    "ApiVersion": API_VERSION,
+    "MinAPIVersion": "1.24",
+    "Os": "linux",
+    "Arch": "amd64",
+}
+"""The `/version` response when no Docker Engine responds."""
+
+
+def add_dray_component(engine: Json) -> Json:
+    """Return an engine's `/version` response with dray added to its components."""
+    component = {"Name": "dray", "Version": __version__, "Details": {}}
+    return engine | {"Components": [*(engine.get("Components") or []), component]}
+
+
+def swarm_info(
+    cluster: ClusterRecord,
+    nodes: Sequence[Node],
+    managers: Mapping[NodeId, bool],
+    here: str,
+) -> Json:
+    """Return the `Swarm` section of `/info`.
+
+    Args:
+        cluster: The cluster.
+        nodes: Its nodes.
+        managers: The nodes that run a scheduler.
+        here: The local node's name, if this host is a node.
+    """
+    addresses = {
+        node.record.node_id: node.info.advertise_address if node.info else "" for node in nodes
+    }
+    local_id = next((node.record.node_id for node in nodes if node.record.name == here), None)
+    return {
+        "NodeID": local_id or "",
+        "NodeAddr": addresses.get(local_id, "") if local_id else "",
+        "LocalNodeState": "active",
+        "ControlAvailable": True,
+        "Error": "",
+        "RemoteManagers": [{"NodeID": node_id, "Addr": addresses[node_id]} for node_id in managers],
+        "Nodes": len(nodes),
+        "Managers": len(managers),
+        "Cluster": _cluster_json(cluster),
+    }
+
+
+def unreachable_info(error: str) -> Json:
+    """Return the `Swarm` section of `/info` for an unreachable cluster."""
+    return {
+        "NodeID": "",
+        "NodeAddr": "",
+        "LocalNodeState": "error",
+        "ControlAvailable": False,
+        "Error": error,
+        "RemoteManagers": None,
+    }
+
+
+def swarm_inspect(cluster: ClusterRecord) -> Json:
+    """Return the cluster as `/swarm` has it."""
+    return _cluster_json(cluster) | {"JoinTokens": {"Worker": _JOIN_HINT, "Manager": _JOIN_HINT}}
+
+
+def _cluster_json(cluster: ClusterRecord) -> Json:
+    return {
+        "ID": cluster.cluster_id,
+        "Version": {"Index": cluster.generation},
+        "CreatedAt": timestamp(cluster.created_unix_s),
+        "UpdatedAt": timestamp(cluster.created_unix_s),
+        "Spec": {
+            "Name": "default",
+            "Labels": {},
+            "Orchestration": {},
+            "Raft": {"ElectionTick": 0, "HeartbeatTick": 0},
+            "Dispatcher": {},
+            "CAConfig": {},
+            "TaskDefaults": {},
+            "EncryptionConfig": {"AutoLockManagers": False},
+        },
+        "TLSInfo": {},
+        "RootRotationInProgress": False,
+        "DefaultAddrPool": [cluster.range_cidr],
+        "SubnetSize": cluster.node_prefix_length,
+        "DataPathPort": TUNNEL_PORT,
+    }

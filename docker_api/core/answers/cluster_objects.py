@@ -1,0 +1,280 @@
+"""Converts the cluster's nodes, networks, secrets and configs to Docker API objects."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from dray.docker_api.core.entries import Entry
+from dray.docker_api.core.names import stack_labels
+from dray.docker_api.core.values import Json, object_id, timestamp
+from dray.model import (
+    ClusterRecord,
+    ConfigSpec,
+    NetworkSpec,
+    NodeCapacity,
+    NodeCondition,
+    ProjectSpec,
+    SecretSpec,
+)
+from dray.names import NodeId
+from dray.views import GetStatusResponse, Node, Project
+
+__all__ = [
+    "IMAGE_ARCHITECTURES",
+    "PREDEFINED_NETWORKS",
+    "StoredProject",
+    "configs",
+    "locate_config",
+    "manager_ids",
+    "network_resource",
+    "networks",
+    "nodes",
+    "secrets",
+    "swarm_network",
+]
+
+_STATES: Final = {
+    NodeCondition.READY: "ready",
+    NodeCondition.ISOLATED: "disconnected",
+    NodeCondition.UNREACHABLE: "disconnected",
+    NodeCondition.STALLED: "disconnected",
+    NodeCondition.AGENT_DOWN: "disconnected",
+    NodeCondition.DOWN: "down",
+    NodeCondition.UNKNOWN: "unknown",
+}
+IMAGE_ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64", "i686": "386"}
+"""Maps the architecture names that engines report to those that images use."""
+
+PREDEFINED_NETWORKS: Final[Mapping[str, Json]] = {
+    name: {"Name": name, "Id": name, "Scope": "swarm", "Driver": driver}
+    for name, driver in (("host", "host"), ("none", "null"))
+}
+"""The networks that exist on every node, which services name like cluster networks."""
+
+_ENGINE_ARCHITECTURES: Final = {image: engine for engine, image in IMAGE_ARCHITECTURES.items()}
+_NANOS_PER_MILLICPU: Final = 1_000_000
+_SecretOrConfig: TypeAlias = ConfigSpec | SecretSpec
+
+
+@dataclass(frozen=True, slots=True)
+class StoredProject:
+    """A project's summary, and its stored spec without the services."""
+
+    project: Project
+    spec: ProjectSpec
+
+
+def _active_projects(projects: Iterable[StoredProject]) -> Iterator[StoredProject]:
+    """Yield the projects that are not being removed."""
+    return (stored for stored in projects if not stored.project.is_removing)
+
+
+# --- nodes ---
+
+
+def manager_ids(status: GetStatusResponse, nodes: Collection[Node]) -> Mapping[NodeId, bool]:
+    """Map each manager's node id to whether its scheduler is the leader."""
+    leaders = {
+        scheduler.address.host
+        for scheduler in status.schedulers
+        if scheduler.address and scheduler.is_leader
+    }
+    managers = {}
+    for node in nodes:
+        if node.record.is_manager:
+            addresses = {node.info.advertise_address if node.info else "", node.record.name}
+            managers[node.record.node_id] = not leaders.isdisjoint(addresses)
+    if len(nodes) == 1:  # its scheduler may advertise a name that matches no node
+        managers = dict.fromkeys(managers, bool(leaders))
+    return managers
+
+
+def nodes(found: Iterable[Node], managers: Mapping[NodeId, bool]) -> list[Entry]:
+    """Return nodes.
+
+    Args:
+        found: The nodes.
+        managers: Those that run a scheduler, and whether it leads.
+    """
+    return [_node_entry(node, managers.get(node.record.node_id)) for node in found]
+
+
+def _node_entry(node: Node, is_leader: bool | None) -> Entry:
+    record, info = node.record, node.info
+    role = "worker" if is_leader is None else "manager"
+    address = info.advertise_address if info else ""
+    faults = (f"{fault.message}" for fault in node.faults)
+    labels = dict(record.labels)
+    json: Json = {
+        "ID": record.node_id,
+        "Version": {"Index": node.revision},
+        "CreatedAt": timestamp(record.created_unix_s),
+        "UpdatedAt": timestamp(node.condition_since_unix_s or record.created_unix_s),
+        "Spec": {"Labels": labels, "Role": role, "Availability": record.availability.name.lower()},
+        "Description": _description(node),
+        "Status": {
+            "State": _STATES[node.condition],
+            "Message": "; ".join(filter(None, (node.condition_reason, *faults))),
+            "Addr": address,
+        },
+    }
+    if is_leader is not None:
+        json["ManagerStatus"] = {"Leader": is_leader, "Reachability": "reachable", "Addr": address}
+    traits: dict[str, str | Mapping[str, str]] = {
+        "label": {},
+        "node.label": labels,
+        "role": role,
+        "membership": "accepted",
+    }
+    return Entry(record.node_id, record.name, json, traits)
+
+
+def _description(node: Node) -> Json:
+    info = node.info
+    description: Json = {"Hostname": node.record.name}
+    if info is not None:
+        architecture = info.platform.architecture
+        description["Platform"] = {
+            "Architecture": _ENGINE_ARCHITECTURES.get(architecture, architecture),
+            "OS": info.platform.os,
+        }
+        description["Resources"] = _resources(info.capacity)
+        description["Engine"] = {
+            "EngineVersion": info.engine_version,
+            "Labels": dict(info.engine_labels),
+            "Plugins": [],
+        }
+    return description
+
+
+def _resources(capacity: NodeCapacity) -> Json:
+    return {
+        "NanoCPUs": capacity.cpu_millis * _NANOS_PER_MILLICPU,
+        "MemoryBytes": capacity.memory_bytes,
+        "GenericResources": [
+            {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.quantity}}
+            for resource in capacity.generic
+        ],
+    }
+
+
+# --- networks ---
+
+
+def networks(
+    projects: Iterable[StoredProject], cluster: ClusterRecord, used: Collection[str]
+) -> list[Entry]:
+    """Return the networks that projects define.
+
+    Args:
+        projects: All projects.
+        cluster: Supplies the address range.
+        used: The full names of the networks that have services attached.
+    """
+    entries = []
+    for stored in _active_projects(projects):
+        for network in stored.spec.networks:
+            if not network.external:
+                json = network_resource(network, stored, cluster)
+                traits = {
+                    "label": json["Labels"],
+                    "driver": "overlay",
+                    "scope": "swarm",
+                    "type": "custom",
+                    "dangling": str(network.name not in used).lower(),
+                }
+                entries.append(Entry(json["Id"], network.name, json, traits))
+    return entries
+
+
+def network_resource(network: NetworkSpec, stored: StoredProject, cluster: ClusterRecord) -> Json:
+    """Return a network as `/networks` has it."""
+    return {
+        "Name": network.name,
+        "Id": object_id("network", network.name),
+        "Created": timestamp(stored.project.created_unix_s),
+        "Scope": "swarm",
+        "Driver": "overlay",
+        "EnableIPv4": True,
+        "EnableIPv6": False,
+        "IPAM": {
+            "Driver": "default",
+            "Options": None,
+            "Config": [{"Subnet": cluster.range_cidr}],
+        },
+        "Internal": network.internal,
+        "Attachable": network.attachable,
+        "Ingress": False,
+        "ConfigFrom": {"Network": ""},
+        "ConfigOnly": False,
+        "Containers": {},
+        "Options": dict(network.driver_opts),
+        "Labels": stack_labels(stored.spec.name, network.labels),
+    }
+
+
+def swarm_network(name: str, cluster: ClusterRecord) -> Json:
+    """Return a network in the form used by a task's `NetworksAttachments`."""
+    options = {"Driver": {"Name": "default"}, "Configs": [{"Subnet": cluster.range_cidr}]}
+    return {
+        "ID": object_id("network", name),
+        "Spec": {
+            "Name": name,
+            "DriverConfiguration": {"Name": "overlay"},
+            "IPAMOptions": {"Driver": {"Name": "default"}},
+            "Scope": "swarm",
+        },
+        "DriverState": {"Name": "overlay"},
+        "IPAMOptions": options,
+    }
+
+
+# --- secrets and configs ---
+
+
+def secrets(projects: Iterable[StoredProject]) -> list[Entry]:
+    """Return the secrets that projects have made, without their contents."""
+    return [
+        _secret_or_config_entry("secret", secret, stored)
+        for stored in _active_projects(projects)
+        for secret in stored.spec.secrets
+        if not secret.external
+    ]
+
+
+def configs(projects: Iterable[StoredProject]) -> list[Entry]:
+    """Return the configs that projects define, without their contents."""
+    return [
+        _secret_or_config_entry("config", config, stored)
+        for stored in _active_projects(projects)
+        for config in stored.spec.configs
+        if not config.external
+    ]
+
+
+def locate_config(projects: Iterable[StoredProject], name: str) -> tuple[str, str]:
+    """Return the project that has made a config, and its key there; `configs` has listed it."""
+    return next(
+        (stored.spec.name, config.key)
+        for stored in _active_projects(projects)
+        for config in stored.spec.configs
+        if config.name == name and not config.external
+    )
+
+
+def _secret_or_config_entry(kind: str, entry: _SecretOrConfig, stored: StoredProject) -> Entry:
+    labels = stack_labels(stored.spec.name, entry.labels)
+    spec: Json = {"Name": entry.name, "Labels": labels}
+    if entry.template_driver:
+        spec["Templating"] = {"Name": entry.template_driver}
+    entry_id = object_id(kind, entry.name)
+    json = {
+        "ID": entry_id,
+        "Version": {"Index": stored.project.revision},
+        "CreatedAt": timestamp(stored.project.created_unix_s),
+        "UpdatedAt": timestamp(stored.project.updated_unix_s),
+        "Spec": spec,
+    }
+    return Entry(entry_id, entry.name, json, {"label": labels})

@@ -1,0 +1,237 @@
+"""Converts a service's spec to the Docker API's `ServiceSpec`, field by field."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, TypeAlias
+
+from dray.docker_api.core.answers.containers import CONTAINER_FIELDS
+from dray.docker_api.core.names import (
+    IMAGE_LABEL,
+    NO_STACK,
+    ProjectNames,
+    service_name,
+    stack_labels,
+)
+from dray.docker_api.core.spelling import SPELLING_LABEL, restore_spelling
+from dray.docker_api.core.values import Json, nanos, object_id
+from dray.model import (
+    JOB_KINDS,
+    ConstraintOp,
+    NetworkMode,
+    PublishedPort,
+    RestartCondition,
+    ServiceModeKind,
+    ServiceSpec,
+    UpdatePolicy,
+)
+
+__all__ = ["SERVICE_FIELDS", "endpoint_ports", "service_spec"]
+
+_FieldGetter: TypeAlias = Callable[[ServiceSpec, ProjectNames], Any]
+_CONDITIONS: Final = {
+    RestartCondition.ANY: "any",
+    RestartCondition.UNLESS_STOPPED: "any",
+    RestartCondition.ON_FAILURE: "on-failure",
+    RestartCondition.NONE: "none",
+}
+_CRONJOB_LABEL_PREFIX: Final = "swarm.cronjob."
+_NANOS_PER_MILLICPU: Final = 1_000_000
+
+
+def _labels(spec: ServiceSpec, names: ProjectNames) -> dict[str, str]:
+    labels = stack_labels(names.project, spec.labels)
+    if spec.dray.run is not None:  # swarm-cronjob would give it a schedule of its own
+        labels = {
+            key: value for key, value in labels.items() if not key.startswith(_CRONJOB_LABEL_PREFIX)
+        }
+    if names.project != NO_STACK:
+        labels[IMAGE_LABEL] = spec.task.container.image.reference
+    return labels
+
+
+def _resources(spec: ServiceSpec, _: ProjectNames) -> Json:
+    limits, reserved = spec.task.container.limits, spec.task.reservations
+    generic = [
+        {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.quantity}}
+        for resource in reserved.generic
+    ]
+    resources: Json = {
+        "Limits": _drop_empty(
+            {
+                "NanoCPUs": (limits.cpu_millis or 0) * _NANOS_PER_MILLICPU,
+                "MemoryBytes": limits.memory_bytes,
+                "Pids": limits.pids,
+            }
+        ),
+        "Reservations": _drop_empty(
+            {
+                "NanoCPUs": reserved.cpu_millis * _NANOS_PER_MILLICPU,
+                "MemoryBytes": reserved.memory_bytes,
+                "GenericResources": generic,
+            }
+        ),
+    }
+    if limits.memory_swap_bytes is not None:
+        swap = limits.memory_swap_bytes  # includes memory, as in Docker's HostConfig
+        resources["SwapBytes"] = swap if swap < 0 else max(0, swap - (limits.memory_bytes or 0))
+    if limits.memory_swappiness is not None:
+        resources["MemorySwappiness"] = limits.memory_swappiness
+    return resources
+
+
+def _restart_policy(spec: ServiceSpec, _: ProjectNames) -> Json:
+    policy = spec.task.restart
+    fields: Json = {"Condition": _CONDITIONS[policy.condition], "Delay": nanos(policy.delay_s)}
+    if policy.attempts_max is not None:
+        fields["MaxAttempts"] = policy.attempts_max
+    return fields | {"Window": nanos(policy.window_s)}
+
+
+def _placement(spec: ServiceSpec, names: ProjectNames) -> Json:
+    placement = spec.placement
+    signs = {ConstraintOp.EQUAL: "==", ConstraintOp.NOT_EQUAL: "!="}
+    # Clients compare the exact text: stack files have spaces around the operator, commands none.
+    space = "" if names.project == NO_STACK else " "
+    platforms = (platform.split("/") for platform in placement.platforms)
+    return _drop_empty(
+        {
+            "Constraints": [
+                f"{constraint.key}{space}{signs[constraint.op]}{space}{constraint.value}"
+                for constraint in placement.constraints
+            ],
+            "Preferences": [
+                {"Spread": {"SpreadDescriptor": label}} for label in placement.spread_over
+            ],
+            "MaxReplicas": placement.replicas_per_node_max,
+            "Platforms": [
+                {"OS": platform[0], "Architecture": platform[1]}
+                for platform in platforms
+                if len(platform) > 1
+            ],
+        }
+    )
+
+
+def _networks(spec: ServiceSpec, names: ProjectNames) -> list[Json]:
+    if spec.task.network_mode in (NetworkMode.HOST, NetworkMode.NONE):
+        return [{"Target": spec.task.network_mode.name.lower()}]
+    default_aliases = (
+        () if names.project == NO_STACK else (spec.name,)
+    )  # `docker stack deploy` adds it
+    return [
+        _drop_empty(
+            {
+                "Target": object_id("network", names.network(network.network)),
+                "Aliases": [*network.aliases, *default_aliases],
+                "DriverOpts": dict(network.driver_opts),
+            }
+        )
+        for network in spec.task.networks
+    ]
+
+
+def _log_driver(spec: ServiceSpec, _: ProjectNames) -> Json:
+    logging = spec.task.container.logging
+    return _drop_empty({"Name": logging.driver, "Options": dict(logging.options)})
+
+
+def _mode(spec: ServiceSpec, _: ProjectNames) -> Json:
+    mode = spec.mode
+    match mode.kind:
+        case ServiceModeKind.REPLICATED:
+            return {"Replicated": {"Replicas": mode.replicas}}
+        case ServiceModeKind.GLOBAL:
+            return {"Global": {}}
+        case ServiceModeKind.REPLICATED_JOB:
+            at_once = mode.parallel_max or mode.replicas
+            return {"ReplicatedJob": {"MaxConcurrent": at_once, "TotalCompletions": mode.replicas}}
+        case ServiceModeKind.GLOBAL_JOB:
+            return {"GlobalJob": {}}
+
+
+def _update_config(spec: ServiceSpec, policy: UpdatePolicy) -> Json | None:
+    if spec.mode.kind in JOB_KINDS:
+        return None  # Swarm refuses one
+    return {
+        "Parallelism": policy.parallelism,
+        "Delay": nanos(policy.delay_s),
+        "FailureAction": policy.failure_action.name.lower(),
+        "Monitor": nanos(policy.monitor_s),
+        "MaxFailureRatio": policy.failure_ratio_max,
+        "Order": policy.order.name.lower().replace("_", "-"),
+    }
+
+
+def endpoint_ports(ports: Iterable[PublishedPort]) -> list[Json]:
+    """Return published ports; the API has no host address, so those differing in it are merged."""
+    entries: list[Json] = []
+    for port in ports:
+        entry = _drop_empty(
+            {
+                "Name": port.name,
+                "Protocol": port.protocol.name.lower(),
+                "TargetPort": port.target,
+                "PublishedPort": port.published,
+                "PublishMode": port.mode.name.lower(),
+            }
+        )
+        if entry not in entries:
+            entries.append(entry)
+    return entries
+
+
+def _endpoint(spec: ServiceSpec, _: ProjectNames) -> Json:
+    return _drop_empty(
+        {"Mode": spec.endpoint_mode.name.lower(), "Ports": endpoint_ports(spec.ports)}
+    )
+
+
+def _container_getter(name: str) -> _FieldGetter:
+    return lambda spec, names: CONTAINER_FIELDS[name](spec.task.container, names)
+
+
+SERVICE_FIELDS: Final[Mapping[str, _FieldGetter]] = {
+    "Name": lambda spec, names: service_name(names.project, spec.name),
+    "Labels": _labels,
+    **{f"TaskTemplate.ContainerSpec.{name}": _container_getter(name) for name in CONTAINER_FIELDS},
+    "TaskTemplate.Resources": _resources,
+    "TaskTemplate.RestartPolicy": _restart_policy,
+    "TaskTemplate.Placement": _placement,
+    "TaskTemplate.Networks": _networks,
+    "TaskTemplate.LogDriver": _log_driver,
+    "TaskTemplate.ForceUpdate": lambda spec, _: spec.task.force,
+    "TaskTemplate.Runtime": lambda _, __: "container",
+    "Mode": _mode,
+    "UpdateConfig": lambda spec, _: _update_config(spec, spec.update),
+    "RollbackConfig": lambda spec, _: _update_config(spec, spec.rollback),
+    "EndpointSpec": _endpoint,
+}
+"""The getter for each field that dray supports, by its path in the API."""
+
+_ALWAYS_PRESENT: Final = frozenset(
+    {"Labels", "TaskTemplate.ForceUpdate"}
+)  # clients assume these exist
+
+
+def service_spec(spec: ServiceSpec, names: ProjectNames, *, with_defaults: bool = False) -> Json:
+    """Return a service's `ServiceSpec`; services of a stack always include the defaults."""
+    api_spec: Json = {}
+    for path, read in SERVICE_FIELDS.items():
+        value = read(spec, names)
+        if value or path in _ALWAYS_PRESENT:
+            *parents, last = path.split(".")
+            container = api_spec
+            for parent in parents:
+                container = container.setdefault(parent, {})
+            container[last] = value
+    if names.project != NO_STACK:
+        return api_spec
+    return restore_spelling(
+        api_spec, api_spec["Labels"].pop(SPELLING_LABEL, ""), with_defaults=with_defaults
+    )
+
+
+def _drop_empty(values: Mapping[str, Any]) -> Json:
+    """Drop empty and zero values."""
+    return {key: value for key, value in values.items() if value}

@@ -1,0 +1,118 @@
+"""Converts services to Docker API objects with their spec, endpoint and status."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from dray.docker_api.core.answers.service_specs import service_spec
+from dray.docker_api.core.entries import Entry
+from dray.docker_api.core.names import ProjectNames, service_id, service_name
+from dray.docker_api.core.values import Json, object_id, timestamp
+from dray.model import JOB_KINDS, ClusterRecord, NetworkMode, ServiceRecord
+from dray.views import Rollout, RolloutState, Service, SlotState
+
+__all__ = ["services"]
+
+_UPDATE_STATES: Final = {
+    RolloutState.RUNNING: "updating",
+    RolloutState.PAUSED: "paused",
+    RolloutState.COMPLETED: "completed",
+    RolloutState.ROLLING_BACK: "rollback_started",
+    RolloutState.ROLLED_BACK: "rollback_completed",
+}
+_RUNNING: Final = frozenset({SlotState.RUNNING, SlotState.UNHEALTHY})
+
+
+def services(
+    found: Iterable[Service],
+    names_of: Callable[[str], ProjectNames],
+    cluster: ClusterRecord,
+    *,
+    with_status: bool = False,
+) -> list[Entry]:
+    """Return services.
+
+    Args:
+        found: The services.
+        names_of: Returns what the services of a project refer to.
+        cluster: Whose ranges their addresses are from.
+        with_status: Also how many tasks run.
+    """
+    return [_service(service, names_of, cluster, with_status=with_status) for service in found]
+
+
+def _service(
+    service: Service,
+    names_of: Callable[[str], ProjectNames],
+    cluster: ClusterRecord,
+    *,
+    with_status: bool,
+) -> Entry:
+    record = service.record
+    names = names_of(record.project)
+    spec = service_spec(record.spec, names)
+    api_id = service_id(record.project, record.spec.name)
+    json: Json = {
+        "ID": api_id,
+        "Version": {"Index": record.revision},
+        "CreatedAt": timestamp(record.created_unix_s),
+        "UpdatedAt": timestamp(record.created_unix_s),
+        "Spec": spec,
+        "Endpoint": _endpoint(record, spec, names, cluster),
+    }
+    if update := _update_status(service.rollout, is_converged=service.is_converged):
+        json["UpdateStatus"] = update
+    if record.spec.mode.kind in JOB_KINDS:
+        json["JobStatus"] = {
+            "JobIteration": {"Index": record.spec.task.force},
+            "LastExecution": timestamp(record.created_unix_s),
+        }
+    if with_status:
+        json["ServiceStatus"] = _status(service)
+    mode = record.spec.mode.kind.name.lower().replace("_", "-")
+    traits = {"label": spec["Labels"], "mode": mode, "runtime": "container"}
+    return Entry(api_id, service_name(record.project, record.spec.name), json, traits)
+
+
+def _endpoint(
+    record: ServiceRecord, spec: Json, names: ProjectNames, cluster: ClusterRecord
+) -> Json:
+    endpoint_spec: Json = spec.get("EndpointSpec", {})
+    endpoint: Json = {"Spec": endpoint_spec}
+    if ports := endpoint_spec.get("Ports"):
+        endpoint["Ports"] = ports
+    if record.vip and record.spec.task.network_mode is NetworkMode.CLUSTER:
+        length = ipaddress.ip_network(cluster.vip_range_cidr).prefixlen
+        endpoint["VirtualIPs"] = [
+            {
+                "NetworkID": object_id("network", names.network(network.network)),
+                "Addr": f"{record.vip}/{length}",
+            }
+            for network in record.spec.task.networks
+        ]
+    return endpoint
+
+
+def _update_status(rollout: Rollout | None, *, is_converged: bool) -> Json | None:
+    """Return the `UpdateStatus` of a rollout.
+
+    Clients stop waiting when it is "completed". A pure scaling change is complete from the start,
+    so that state is reported only once all replicas run.
+    """
+    if rollout is None or (rollout.state is RolloutState.COMPLETED and not is_converged):
+        return None
+    status: Json = {"State": _UPDATE_STATES[rollout.state], "Message": rollout.message}
+    if rollout.started_unix_s:
+        status["StartedAt"] = timestamp(rollout.started_unix_s)
+    return status
+
+
+def _status(service: Service) -> Json:
+    counts = {slot.state: slot.count for slot in service.slots}
+    return {
+        "RunningTasks": sum(counts.get(state, 0) for state in _RUNNING),
+        "DesiredTasks": service.desired,
+        "CompletedTasks": counts.get(SlotState.COMPLETED, 0),
+    }

@@ -1,0 +1,82 @@
+"""Converts cluster events to Docker API events of scope `swarm`, and applies event filters."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from dray.docker_api.core.entries import Filters
+from dray.docker_api.core.names import service_id, service_name
+from dray.docker_api.core.values import Json
+from dray.model import Event, EventKind
+
+__all__ = ["event_message", "matches_filters", "wants_engine_events", "wants_swarm_events"]
+
+_TYPES: Final = {EventKind.SERVICE: "service", EventKind.NODE: "node"}
+_ACTIONS: Final = {
+    "service created": "create",
+    "service removed": "remove",
+    "node joined": "create",
+    "node removed": "remove",
+}
+_SWARM_ONLY: Final = frozenset({"service", "node", "secret", "config"})
+
+
+def event_message(event: Event, node_ids: Mapping[str, str]) -> Json | None:
+    """Return an event, or None if Docker has none of this kind.
+
+    Args:
+        event: The event.
+        node_ids: Ids of nodes by name.
+    """
+    kind = _TYPES.get(event.kind)
+    if kind is None:
+        return None
+    if event.kind is EventKind.SERVICE:
+        project, _, service = event.subject.partition("/")
+        if not service or not event.reason.startswith("service "):
+            return None  # of one of its slots
+        name, actor_id = service_name(project, service), service_id(project, service)
+    else:
+        name = event.subject.removeprefix("node ")
+        actor_id = node_ids.get(name, name)
+    return {
+        "Type": kind,
+        "Action": _ACTIONS.get(event.reason, "update"),
+        "Actor": {"ID": actor_id, "Attributes": {"name": name}},
+        "scope": "swarm",
+        "time": int(event.unix_s),
+        "timeNano": int(event.unix_s * 1_000_000_000),
+    }
+
+
+def matches_filters(message: Json, filters: Filters) -> bool:
+    """Return whether filters let an event through."""
+    kind, actor = message["Type"], message["Actor"]
+    exact = {"type": kind, "scope": "swarm", "event": message["Action"]}
+    for key, values in filters.items():
+        if key in exact:
+            if exact[key] not in values:
+                return False
+        elif key == kind:
+            identifiers = (actor["ID"], actor["Attributes"]["name"])
+            if not any(
+                identifier.startswith(value) for identifier in identifiers for value in values
+            ):
+                return False
+        else:  # of another type of object, or by a label
+            return False
+    return True
+
+
+def wants_swarm_events(filters: Filters) -> bool:
+    """Return whether the filters can match a cluster event."""
+    types = filters.get("type", _SWARM_ONLY)
+    return "swarm" in filters.get("scope", ("swarm",)) and bool(types & _SWARM_ONLY)
+
+
+def wants_engine_events(filters: Filters) -> bool:
+    """Return whether the filters can match an event of the local engine."""
+    types = filters.get("type")
+    is_other = types is None or bool(types - _SWARM_ONLY)
+    return "local" in filters.get("scope", ("local",)) and is_other

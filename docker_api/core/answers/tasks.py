@@ -1,0 +1,223 @@
+"""Converts tasks to Docker API objects."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.docker_api.core.answers.cluster_objects import swarm_network
+from dray.docker_api.core.answers.service_specs import service_spec
+from dray.docker_api.core.entries import Entry
+from dray.docker_api.core.names import (
+    ProjectNames,
+    service_id,
+    service_name,
+    stack_labels,
+)
+from dray.docker_api.core.values import Json, object_id, timestamp
+from dray.model import (
+    GLOBAL_KINDS,
+    JOB_KINDS,
+    AttemptReport,
+    AttemptState,
+    ClusterRecord,
+    Health,
+    NetworkMode,
+    PublishMode,
+    ServiceRecord,
+)
+from dray.views import SlotState, Task
+
+__all__ = ["TaskContext", "task_entry", "task_id", "with_unreachable_fallback"]
+
+_STATES: Final = {
+    AttemptState.PENDING: "accepted",
+    AttemptState.PULLING: "preparing",
+    AttemptState.CREATING: "preparing",
+    AttemptState.STARTING: "starting",
+    AttemptState.RUNNING: "running",
+    AttemptState.STOPPING: "running",
+    AttemptState.COMPLETED: "complete",
+    AttemptState.FAILED: "failed",
+    AttemptState.REJECTED: "rejected",
+    AttemptState.STOPPED: "shutdown",
+}
+_FINISHED_STATES: Final = {SlotState.COMPLETED: "complete", SlotState.FAILED: "failed"}
+_UNREACHABLE_STATE: Final = "orphaned"
+_MESSAGES: Final = {"running": "started", "complete": "finished", "shutdown": "shutdown"}
+
+
+@dataclass(frozen=True, slots=True)
+class TaskContext:
+    """The service data that is needed to describe a task.
+
+    Attributes:
+        newest: The service's latest revision.
+        own: The revision that the task runs.
+        names: The project's resource names.
+        cluster: Supplies the address range.
+        template: The API's `TaskTemplate`, shared by the tasks of one revision.
+    """
+
+    newest: ServiceRecord
+    own: ServiceRecord
+    names: ProjectNames
+    cluster: ClusterRecord
+    template: Json
+
+    @classmethod
+    def of(
+        cls,
+        newest: ServiceRecord,
+        own: ServiceRecord,
+        names: ProjectNames,
+        cluster: ClusterRecord,
+    ) -> TaskContext:
+        """Build the context for the tasks of one revision."""
+        return cls(newest, own, names, cluster, service_spec(own.spec, names)["TaskTemplate"])
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the task matches the latest revision; scaling alone does not outdate it."""
+        old, new = self.own.spec, self.newest.spec
+        return (old.task, old.ports) == (new.task, new.ports)
+
+
+def with_unreachable_fallback(tasks: Sequence[Task]) -> list[Task]:
+    """Report tasks on unreachable nodes as running if their service has no other running task.
+
+    Traefik and similar proxies balance over running tasks. dray's own DNS and virtual IPs use the
+    same fallback. `tasks` must hold all tasks of each service in it.
+    """
+    served = {
+        task.slot.service_key
+        for task in tasks
+        if not (task.is_unheard or task.is_stopping) and _state(task) == "running"
+    }
+    return [
+        replace(task, is_unheard=task.is_unheard and task.slot.service_key in served)
+        for task in tasks
+    ]
+
+
+def task_id(task: Task) -> str:
+    """Return a task's id; a slot that waits for one has an id of its own."""
+    slot = task.slot
+    return task.task_id or object_id("slot", f"{slot.project}/{slot.service}.{slot.slot}")
+
+
+def task_entry(task: Task, of: TaskContext) -> Entry:
+    """Return a task, or a slot that waits for one."""
+    spec, slot = of.own.spec, task.slot
+    api_id, is_global = task_id(task), spec.mode.kind in GLOBAL_KINDS
+    state, desired_state = _state(task), _desired_state(task, is_job=spec.mode.kind in JOB_KINDS)
+    began_s = of.own.created_unix_s
+    if task.observed is not None:
+        began_s = task.observed.started_unix_s or task.observed.since_unix_s or began_s
+    since_s = task.observed.since_unix_s if task.observed else 0
+    json: Json = {
+        "ID": api_id,
+        "Version": {"Index": of.own.revision},
+        "CreatedAt": timestamp(began_s),
+        "UpdatedAt": timestamp(since_s or began_s),
+        "Labels": {},
+        "Spec": of.template,
+        "ServiceID": service_id(slot.project, slot.service),
+        "Status": _status(task, state, of, since_s or began_s),
+        "DesiredState": desired_state,
+    }
+    if not is_global:
+        json["Slot"] = slot.slot
+    if task.node_id:
+        json["NodeID"] = task.node_id
+    if attachments := _attachments(task.observed, of):
+        json["NetworksAttachments"] = attachments
+    if spec.mode.kind in JOB_KINDS:
+        json["JobIteration"] = {"Index": spec.task.force}
+    number = (task.node_id or "") if is_global else slot.slot
+    name = f"{service_name(slot.project, slot.service)}.{number}.{api_id}"
+    return Entry(api_id, name, json, _filter_values(json, of))
+
+
+def _filter_values(json: Json, of: TaskContext) -> Mapping[str, str | Mapping[str, str]]:
+    return {
+        "label": stack_labels(of.newest.project, of.newest.spec.labels),
+        "service": json["ServiceID"],
+        "node": json.get("NodeID", ""),
+        "desired-state": json["DesiredState"],
+        "runtime": "container",
+        "_up-to-date": str(of.is_current).lower(),
+    }
+
+
+def _state(task: Task) -> str:
+    """Return the Swarm task state; a running task on an unreachable node is "orphaned"."""
+    if task.task_id is None:
+        return _FINISHED_STATES.get(task.state, "pending")
+    report = task.observed
+    if report is None:
+        return "assigned"
+    if report.state is AttemptState.RUNNING and report.health is Health.STARTING:
+        return "starting"  # as in Swarm, until the first health check passes
+    state = _STATES[report.state]
+    return _UNREACHABLE_STATE if state == "running" and task.is_unheard else state
+
+
+def _desired_state(task: Task, *, is_job: bool) -> str:
+    if task.is_stopping or (task.task_id is None and task.state is SlotState.FAILED):
+        return "shutdown"
+    return "complete" if is_job else "running"
+
+
+def _status(task: Task, state: str, of: TaskContext, since_s: float) -> Json:
+    report = task.observed
+    status: Json = {
+        "Timestamp": timestamp(since_s),
+        "State": state,
+        "Message": _MESSAGES.get(state, state),
+        "PortStatus": _ports(state, of),
+    }
+    reason = task.reason or (report.reason if report else "")
+    if state == _UNREACHABLE_STATE:
+        reason = f"node {task.node_name} does not answer"
+    if reason and state not in ("complete", "shutdown"):
+        status["Err"] = reason
+    if report is not None and report.container_id:
+        status["ContainerStatus"] = {
+            "ContainerID": report.container_id,
+            "PID": 0,
+            "ExitCode": report.exit_code or 0,
+        }
+    return status
+
+
+def _ports(state: str, of: TaskContext) -> Json:
+    """Return the ports that the task publishes in host mode."""
+    ports = [
+        {
+            "Protocol": port.protocol.name.lower(),
+            "TargetPort": port.target,
+            "PublishedPort": port.published,
+            "PublishMode": "host",
+        }
+        for port in of.own.spec.ports
+        if port.mode is PublishMode.HOST
+    ]
+    return {"Ports": ports} if ports and state == "running" else {}
+
+
+def _attachments(report: AttemptReport | None, of: TaskContext) -> list[Json]:
+    """Return the networks that a task is on; it has one address on all of them."""
+    task = of.own.spec.task
+    if report is None or not report.address or task.network_mode is not NetworkMode.CLUSTER:
+        return []
+    length = ipaddress.ip_network(of.cluster.range_cidr).prefixlen
+    return [
+        {
+            "Network": swarm_network(of.names.network(network.network), of.cluster),
+            "Addresses": [f"{report.address}/{length}"],
+        }
+        for network in task.networks
+    ]

@@ -1,0 +1,181 @@
+"""Parses Docker API write requests: networks, secrets, configs, nodes and registry logins."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from dray.docker_api.core.names import IMAGE_LABEL, NO_STACK, STACK_LABEL
+from dray.docker_api.core.requests import (
+    get_object,
+    get_objects,
+    get_string,
+    get_string_map,
+    parse_json,
+)
+from dray.docker_api.core.values import Json
+from dray.errors import InvalidRequest, Unimplemented
+from dray.images import registry_of
+from dray.model import (
+    Availability,
+    ConfigSpec,
+    IpamPool,
+    NetworkSpec,
+    NodeRecord,
+    SecretSpec,
+    StringMap,
+    string_map,
+)
+
+__all__ = [
+    "NodeChange",
+    "ProjectKey",
+    "credentials",
+    "node_change",
+    "parse_config",
+    "parse_network",
+    "parse_secret",
+    "project_key_of",
+]
+
+_TOKENS: Final = ("identitytoken", "registrytoken")
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectKey:
+    """An object's project, and its name or key within that project."""
+
+    project: str
+    key: str
+
+
+def project_key_of(asked: Json) -> ProjectKey:
+    """Derive an object's project and key from its name and stack label."""
+    name = get_string(asked, "Name")
+    project = get_string_map(asked, "Labels").get(STACK_LABEL) or NO_STACK
+    return ProjectKey(project, name.removeprefix(f"{project}_"))
+
+
+def _labels(spec: Json) -> StringMap:
+    labels = get_string_map(spec, "Labels")
+    return string_map({key: labels[key] for key in labels if key not in (STACK_LABEL, IMAGE_LABEL)})
+
+
+# --- networks, secrets and configs ---
+
+
+def parse_network(asked: Json) -> tuple[str, NetworkSpec]:
+    """Return the project of a new network, and the network."""
+    place = project_key_of(asked)
+    pools = get_objects(get_object(asked, "IPAM"), "Config")
+    return place.project, NetworkSpec(
+        place.key,
+        get_string(asked, "Name"),
+        internal=bool(asked.get("Internal")),
+        attachable=bool(asked.get("Attachable")),
+        driver_opts=string_map(get_string_map(asked, "Options")),
+        ipam_pools=tuple(
+            IpamPool(get_string(pool, "Subnet"), get_string(pool, "IPRange"))
+            for pool in pools
+            if pool.get("Subnet")
+        ),
+        enable_ipv6=True if asked.get("EnableIPv6") else None,
+        labels=_labels(asked),
+    )
+
+
+def parse_secret(asked: Json) -> tuple[str, SecretSpec]:
+    """Return the project of a secret, and the secret."""
+    place, fields = _parse_secret_or_config(asked)
+    driver = get_string(get_object(asked, "Driver"), "Name")
+    return place.project, SecretSpec(place.key, driver=driver, **fields)
+
+
+def parse_config(asked: Json) -> tuple[str, ConfigSpec]:
+    """Return the project of a config, and the config."""
+    place, fields = _parse_secret_or_config(asked)
+    return place.project, ConfigSpec(place.key, **fields)
+
+
+def _parse_secret_or_config(request: Json) -> tuple[ProjectKey, dict[str, Any]]:
+    name = get_string(request, "Name")
+    if not name:
+        raise InvalidRequest("it has no name")
+    try:
+        content = base64.b64decode(get_string(request, "Data"), validate=True)
+    except ValueError as error:
+        raise InvalidRequest(f"the data of {name} is not in base 64") from error
+    fields = {
+        "name": name,
+        "content": content,
+        "labels": _labels(request),
+        "template_driver": get_string(get_object(request, "Templating"), "Name"),
+    }
+    return project_key_of(request), fields
+
+
+# --- nodes ---
+
+
+@dataclass(frozen=True, slots=True)
+class NodeChange:
+    """A node update: labels to set and remove, and the availability."""
+
+    labels: Mapping[str, str]
+    labels_removed: tuple[str, ...]
+    availability: Availability
+
+
+def node_change(node: NodeRecord, role: str, asked: Json) -> NodeChange:
+    """Compute a node update from a requested `NodeSpec`.
+
+    Args:
+        node: The node.
+        role: "manager" or "worker".
+        asked: The API's `NodeSpec`.
+
+    Raises:
+        InvalidRequest: There is no such availability.
+        Unimplemented: It is to have another role.
+    """
+    if get_string(asked, "Role") not in ("", role):
+        raise Unimplemented(
+            f"node {node.name} is a {role}; that cannot be changed from another machine",
+            hint="run `dray join --manager` on the machine itself to make it a manager",
+        )
+    word = (get_string(asked, "Availability") or node.availability.name).upper()
+    if word not in Availability.__members__:
+        raise InvalidRequest(
+            f"{word[:20].lower()!r} is not an availability: write active, pause or drain"
+        )
+    before, after = dict(node.labels), get_string_map(asked, "Labels")
+    return NodeChange(
+        {key: value for key, value in after.items() if before.get(key) != value},
+        tuple(sorted(before.keys() - after.keys())),
+        Availability[word],
+    )
+
+
+# --- registries ---
+
+
+def credentials(header: str, image: str) -> dict[str, bytes]:
+    """Return an image's registry credentials, from the header of `--with-registry-auth`.
+
+    Raises:
+        InvalidRequest: The header is malformed; its content is not shown.
+    """
+    if not header:
+        return {}
+    try:
+        auth_config = parse_json(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
+        name, password = auth_config.get("username") or "", auth_config.get("password") or ""
+    except (ValueError, AttributeError) as error:
+        raise InvalidRequest("X-Registry-Auth is not the base 64 of a JSON object") from error
+    entry = {key: str(auth_config[key]) for key in _TOKENS if auth_config.get(key)}
+    if name:
+        entry["auth"] = base64.b64encode(f"{name}:{password}".encode()).decode()
+    return {registry_of(image): json.dumps(entry, sort_keys=True).encode()} if entry else {}

@@ -1,0 +1,57 @@
+"""Rewrites `docker ps --filter name=shop_web` so that Swarm-style names match dray's containers.
+
+Swarm names a container `shop_web.1.TASK`, dray `dray-shop-web-1-TASK-ATTEMPT`. The engine treats
+each name filter as a regular expression and lists the containers that match any of them.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Final
+from urllib.parse import parse_qsl, urlencode
+
+from dray.docker_api.core.entries import parse_filters
+from dray.errors import InvalidRequest
+from dray.templates.swarm import NO_STACK
+
+__all__ = ["with_task_names"]
+
+_LIST: Final = re.compile(r"(?:/v[0-9.]+)?/containers/json")
+_NAME: Final = re.compile(r"(?P<start>\^?/?)(?P<name>(?:[A-Za-z0-9_.-]|\\\.){1,255})")
+_SEPARATOR: Final = re.compile(r"\\\.|[_.]")
+_AFTER_SERVICE: Final = "-[0-9]+-[a-z2-7]{10}-[0-9]+$"
+
+
+def with_task_names(uri: str) -> str:
+    """Add dray's name patterns to a container list request; return other URIs unchanged."""
+    path, _, text = uri.partition("?")
+    if not _LIST.fullmatch(path):
+        return uri
+    query = dict(parse_qsl(text, keep_blank_values=True))
+    try:
+        filters = parse_filters(query.get("filters", ""))
+    except InvalidRequest:
+        return uri  # the engine reports the error
+    added = {pattern for name in filters.get("name", ()) if (pattern := _translate_pattern(name))}
+    if not added:
+        return uri
+    extended = {**filters, "name": filters["name"] | added}
+    query["filters"] = json.dumps(
+        {key: dict.fromkeys(sorted(extended[key]), True) for key in extended}
+    )
+    return f"{path}?{urlencode(query)}"
+
+
+def _translate_pattern(name_filter: str) -> str:
+    """Translate a filter for Swarm's names into one for dray's; empty if none is needed."""
+    matched = _NAME.fullmatch(name_filter)
+    if matched is None:
+        return ""
+    name, end = matched["name"].lower(), ""
+    if name.endswith("\\.") and not re.search(r"\.[0-9]+\\\.$", name):  # the whole service's name
+        name, end = name.removesuffix("\\."), _AFTER_SERVICE
+    pattern = _SEPARATOR.sub("[-_]", name) + end
+    if matched["start"]:
+        return f"^/?dray-({NO_STACK}-)?{pattern}"
+    return "" if pattern == name_filter else f"^/?dray-.*{pattern}"

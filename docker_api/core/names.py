@@ -1,0 +1,102 @@
+"""Maps dray's services and resources to their names and ids in Docker's API.
+
+The service `web` of the project `shop` is the service `shop_web` of the stack `shop`. Services
+without a stack belong to the project `no-stack` and keep their plain name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+from dray.docker_api.core.values import object_id
+from dray.model import ConfigSpec, NetworkSpec, ProjectSpec, SecretSpec, StringMap, VolumeSpec
+from dray.templates.swarm import NO_STACK, service_id, service_name
+
+__all__ = [
+    "IMAGE_LABEL",
+    "NO_STACK",
+    "STACK_LABEL",
+    "ProjectNames",
+    "known_names",
+    "service_id",
+    "service_name",
+    "stack_labels",
+]
+
+STACK_LABEL: Final = "com.docker.stack.namespace"
+IMAGE_LABEL: Final = "com.docker.stack.image"
+"""What `docker stack deploy` compares the file's image with."""
+
+_Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
+
+
+def stack_labels(project: str, labels: StringMap) -> dict[str, str]:
+    """Return an object's labels plus the stack label of its project."""
+    return dict(labels) | ({} if project == NO_STACK else {STACK_LABEL: project})
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectNames:
+    """A project's networks, volumes, configs and secrets, by Compose key.
+
+    Attributes:
+        project: Its name.
+        networks: Its networks.
+        volumes: Its volumes.
+        configs: Its configs.
+        secrets: Its secrets.
+    """
+
+    project: str
+    networks: Mapping[str, NetworkSpec]
+    volumes: Mapping[str, VolumeSpec]
+    configs: Mapping[str, ConfigSpec]
+    secrets: Mapping[str, SecretSpec]
+
+    @classmethod
+    def of(cls, spec: ProjectSpec) -> ProjectNames:
+        """Index the resources of a project."""
+        return cls(
+            spec.name,
+            _by_key(spec.networks),
+            _by_key(spec.volumes),
+            _by_key(spec.configs),
+            _by_key(spec.secrets),
+        )
+
+    def network(self, key: str) -> str:
+        """Return the full name of a network."""
+        spec = self.networks.get(key)
+        return spec.name if spec else f"{self.project}_{key}"
+
+    def volume(self, key: str) -> str:
+        """Return the name of a Docker volume."""
+        spec = self.volumes.get(key)
+        return spec.name if spec else f"{self.project}_{key}"
+
+    def config(self, key: str) -> str:
+        """Return the full name of a config."""
+        spec = self.configs.get(key)
+        return spec.name if spec else f"{self.project}_{key}"
+
+    def secret(self, key: str) -> str:
+        """Return the full name of a secret."""
+        spec = self.secrets.get(key)
+        return spec.name if spec else f"{self.project}_{key}"
+
+
+def known_names(projects: Iterable[ProjectSpec]) -> dict[str, dict[str, str]]:
+    """Return the full names of what projects have made, by id and by name, for each section."""
+    by_section: dict[str, dict[str, str]] = {"networks": {}, "configs": {}, "secrets": {}}
+    for project in projects:
+        for section, names in by_section.items():
+            for entry in getattr(project, section):
+                if not entry.external:
+                    names[entry.name] = names[object_id(section[:-1], entry.name)] = entry.name
+    return by_section
+
+
+def _by_key(entries: Iterable[_Entry]) -> dict[str, _Entry]:
+    return {entry.key: entry for entry in entries}

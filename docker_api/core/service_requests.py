@@ -1,0 +1,236 @@
+"""Turns a Docker API request to create or update a service into a dray service spec."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from dray.compose import Loaded, LoadRequest, Problem, load
+from dray.docker_api.core.answers.cluster_objects import IMAGE_ARCHITECTURES
+from dray.docker_api.core.answers.service_specs import service_spec
+from dray.docker_api.core.compose_conversion import ComposeFileBuilder, KnownNames, job_counts
+from dray.docker_api.core.names import NO_STACK, ProjectNames
+from dray.docker_api.core.requests import get_integer, get_object, get_objects, get_string
+from dray.docker_api.core.spelling import SPELLING_LABEL, record_spelling
+from dray.docker_api.core.values import Json
+from dray.errors import InvalidRequest
+from dray.model import (
+    NetworkMode,
+    ProjectSpec,
+    PublishedPort,
+    ServiceModeKind,
+    ServiceSpec,
+    string_map,
+)
+
+__all__ = ["ServiceRequest", "changed_service", "new_service"]
+
+_PATH: Final = "/request.yaml"
+_PROBLEMS_MAX: Final = 5
+_UNKNOWN: Final = ("", "unknown")  # the platform of non-images, such as attestations
+_T = TypeVar("_T")
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceRequest:
+    """A requested service.
+
+    Attributes:
+        project: The service, plus the resources that its project does not have yet.
+        warnings: The parts of the request that have no effect.
+    """
+
+    project: ProjectSpec
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def service(self) -> ServiceSpec:
+        """The service."""
+        return self.project.services[0]
+
+
+class _SingleFileSystem:
+    """A file system with one file."""
+
+    def __init__(self, text: str) -> None:
+        self._content = text.encode()
+
+    def read(self, path: str, bytes_max: int) -> bytes | None:
+        """Return the file's content."""
+        return self._content[: bytes_max + 1] if path == _PATH else None
+
+    def exists(self, path: str) -> bool:
+        """Return whether it is that file."""
+        return path == _PATH
+
+
+def new_service(service: str, spec: Json, names: ProjectNames, known: KnownNames) -> ServiceRequest:
+    """Return a new service.
+
+    Args:
+        service: Its name in the project.
+        spec: The API's `ServiceSpec`.
+        names: What its project has.
+        known: What the cluster has.
+
+    Raises:
+        DrayError: It is malformed, or asks for what there is not or cannot be done.
+    """
+    file = ComposeFileBuilder(names, known).file(service, spec)
+    request = LoadRequest((_PATH,), names.project, allow_ignored=True)
+    loaded = load(request, _SingleFileSystem(json.dumps(_escape_dollars(file), ensure_ascii=False)))
+    if not isinstance(loaded, Loaded):
+        raise _problems_error(loaded.problems)
+    if loaded.refusals:
+        raise _problems_error(loaded.refusals)
+    return ServiceRequest(
+        _to_partial_project(loaded.project, spec, names),
+        tuple(map(_format_problem, loaded.ignored)),
+    )
+
+
+def _escape_dollars(value: Any) -> Any:
+    """Escape dollar signs in values, so that Compose does not interpolate them; keys are safe."""
+    match value:
+        case str():
+            return value.replace("$", "$$")
+        case dict():
+            return {key: _escape_dollars(item) for key, item in value.items()}
+        case list():
+            return [_escape_dollars(item) for item in value]
+        case _:
+            return value
+
+
+def _to_partial_project(project: ProjectSpec, spec: Json, names: ProjectNames) -> ProjectSpec:
+    """Set the fields that Compose cannot express, and drop resources that are already stored."""
+    (service,) = project.services
+    task = service.task
+    template = get_object(spec, "TaskTemplate")
+    has_no_networks = not template.get("Networks") and not spec.get("Networks")
+    if (
+        has_no_networks and task.network_mode is NetworkMode.CLUSTER
+    ):  # Compose attaches the default one
+        service = dataclasses.replace(service, task=dataclasses.replace(task, networks=()))
+    if platforms := _platforms(get_object(template, "Placement")):
+        placement = dataclasses.replace(service.placement, platforms=platforms)
+        service = dataclasses.replace(service, placement=placement)
+    if service.mode.kind is ServiceModeKind.REPLICATED_JOB:
+        at_once, completions = job_counts(get_object(spec, "Mode"))
+        parallel_max = at_once if at_once < completions else 0
+        mode = dataclasses.replace(service.mode, parallel_max=parallel_max)
+        service = dataclasses.replace(service, mode=mode)
+    if force := get_integer(template, "ForceUpdate"):
+        service = dataclasses.replace(service, task=dataclasses.replace(service.task, force=force))
+    if names.project == NO_STACK and (
+        note := record_spelling(spec, service_spec(service, names, with_defaults=True))
+    ):
+        labels = string_map({**dict(service.labels), SPELLING_LABEL: note})
+        service = dataclasses.replace(service, labels=labels)
+    used = {network.network for network in service.task.networks}
+    return dataclasses.replace(
+        project,
+        services=(service,),
+        networks=tuple(
+            network
+            for network in project.networks
+            if network.key in used and network.key not in names.networks
+        ),
+        volumes=tuple(volume for volume in project.volumes if volume.key not in names.volumes),
+        configs=tuple(config for config in project.configs if config.key not in names.configs),
+        secrets=tuple(secret for secret in project.secrets if secret.key not in names.secrets),
+    )
+
+
+def _platforms(placement: Json) -> tuple[str, ...]:
+    """Return the image's platforms, which `docker` looks up and Compose has no key for."""
+    platforms = get_objects(placement, "Platforms")
+    names = (
+        (get_string(platform, "OS"), get_string(platform, "Architecture")) for platform in platforms
+    )
+    return tuple(
+        f"{system}/{IMAGE_ARCHITECTURES.get(processor, processor)}"
+        for system, processor in names
+        if system not in _UNKNOWN and processor not in _UNKNOWN
+    )
+
+
+def changed_service(
+    current: ServiceSpec, spec: Json, names: ProjectNames, known: KnownNames
+) -> ServiceRequest:
+    """Return the current service with the changes between its API form and the requested spec.
+
+    Settings that Docker's API cannot express are thus preserved.
+
+    Raises:
+        DrayError: As `new_service`.
+    """
+    wanted = new_service(current.name, spec, names, known)
+    reported = new_service(current.name, service_spec(current, names), names, known)
+    service = _merged(current, reported.service, wanted.service)
+    project = dataclasses.replace(wanted.project, services=(service,))
+    return dataclasses.replace(wanted, project=project)
+
+
+def _merged(current: _T, reported: Any, wanted: Any) -> _T:
+    """Return `current`, changed where the requested value differs from the reported one."""
+    if reported == wanted:
+        return current
+    kinds = {type(current), type(reported), type(wanted)}
+    if len(kinds) == 1 and dataclasses.is_dataclass(current):
+        changes = {
+            field.name: _merged(
+                getattr(current, field.name),
+                getattr(reported, field.name),
+                getattr(wanted, field.name),
+            )
+            for field in dataclasses.fields(current)
+        }
+        return dataclasses.replace(current, **changes)  # type: ignore[type-var]
+    if kinds == {tuple}:
+        versions: Any = (current, reported, wanted)
+        now, before, after = versions
+        if groups := _group_by_reported(now, before):  # entries are added, removed and sorted
+            group_by_entry = dict(zip(before, groups, strict=True))
+            is_as_long = len(after) == len(before)
+            return tuple(  # type: ignore[return-value]
+                entry
+                for at, new in enumerate(after)
+                for entry in (
+                    group_by_entry[new]
+                    if new in group_by_entry
+                    else [_merged(old, before[at], new) for old in groups[at]]
+                    if is_as_long and before[at] not in after
+                    else [new]
+                )
+            )
+    changed: _T = wanted
+    return changed
+
+
+def _group_by_reported(now: tuple[Any, ...], before: tuple[Any, ...]) -> list[tuple[Any, ...]]:
+    """Return the current entries behind each reported one; empty if that is ambiguous."""
+    if len(now) == len(before):
+        return [(entry,) for entry in now]
+    if not all(isinstance(entry, PublishedPort) for entry in (*now, *before)):
+        return []
+    return [
+        tuple(port for port in now if _api_port_fields(port) == _api_port_fields(reported))
+        for reported in before
+    ]
+
+
+def _api_port_fields(port: PublishedPort) -> tuple[object, ...]:
+    """Return the fields of a port that the API reports."""
+    return port.target, port.published, port.protocol, port.mode, port.name
+
+
+def _problems_error(problems: tuple[Problem, ...]) -> InvalidRequest:
+    return InvalidRequest("; ".join(map(_format_problem, problems[:_PROBLEMS_MAX])))
+
+
+def _format_problem(problem: Problem) -> str:
+    """Format a problem without its position, since the user never saw the generated file."""
+    return str(dataclasses.replace(problem, position=None))

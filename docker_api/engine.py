@@ -1,0 +1,290 @@
+"""Talks HTTP to the local Docker Engine, both as a transparent proxy and as a client."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import AsyncGenerator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+import h11
+
+from dray.docker_api.incoming import CHUNK_BYTES, HEAD_BYTES_MAX, IncomingRequest
+from dray.errors import InvalidRequest, PeerMisbehaved, Unavailable
+
+__all__ = ["Engine", "EngineReply"]
+
+_REPLY_BYTES_MAX: Final = 67_108_864  # for our own requests: network lists, `/info`
+
+
+@dataclass(frozen=True, slots=True)
+class EngineReply:
+    """An engine response: status, headers by lower-case name, and body."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: bytes
+
+    def json(self) -> Any:
+        """Return the body's content.
+
+        Raises:
+            PeerMisbehaved: It is not JSON.
+        """
+        try:
+            return json.loads(self.body)
+        except ValueError as error:
+            raise PeerMisbehaved("the Docker Engine did not answer in JSON") from error
+
+
+class _ResponseTracker:
+    """Parses a proxied response to find where it ends."""
+
+    def __init__(self, request: IncomingRequest) -> None:
+        self.is_over = False
+        self.is_tunnel = asyncio.Event()  # raw bytes both ways until one side closes
+        self._has_body = request.method != "HEAD"
+        self._parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
+        headers = [("host", "engine")]
+        headers += [
+            (name, value) for name, value in request.headers.items() if name in _UPGRADE_HEADERS
+        ]
+        with contextlib.suppress(h11.LocalProtocolError):
+            self._parser.send(
+                h11.Request(method=request.method, target=request.uri, headers=headers)
+            )
+            self._parser.send(h11.EndOfMessage())
+
+    @property
+    def can_keep_alive(self) -> bool:
+        """Whether the connection can have another request."""
+        return self.is_over and self._parser.their_state is h11.DONE
+
+    def take(self, data: bytes) -> None:
+        """Parse the next bytes of the response."""
+        if self.is_tunnel.is_set():
+            return
+        try:
+            self._parser.receive_data(data)
+            while not self.is_over and self._handle_event(self._parser.next_event()):
+                pass
+        except h11.ProtocolError:  # tunnel it: the client may understand it
+            self.is_tunnel.set()
+
+    def _handle_event(self, event: object) -> bool:
+        """Handle one parser event; return whether to fetch another."""
+        match event:
+            case h11.InformationalResponse(status_code=101):
+                self.is_tunnel.set()
+            case h11.Response() as response:
+                if self._has_body and _is_open_ended(response):
+                    self.is_tunnel.set()
+            case h11.EndOfMessage():
+                self.is_over = True
+            case h11.Data() | h11.InformationalResponse():
+                pass
+            case _:
+                return False
+        return not self.is_tunnel.is_set()
+
+
+_UPGRADE_HEADERS: Final = frozenset({"connection", "upgrade"})
+
+
+def _is_open_ended(response: h11.Response) -> bool:
+    """Return whether only closing the connection ends the body, as in a non-upgraded stream."""
+    names = {name for name, _ in response.headers}
+    is_framed = b"content-length" in names or b"transfer-encoding" in names
+    return not is_framed and response.status_code not in (204, 304)
+
+
+class Engine:
+    """The Docker Engine behind a Unix socket."""
+
+    def __init__(self, path: str) -> None:
+        """Use the socket at `path`, with a new connection for each request."""
+        self._path = path
+
+    async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        try:
+            return await asyncio.open_unix_connection(self._path)
+        except OSError as error:
+            raise Unavailable(
+                f"the Docker Engine of this machine does not answer at {self._path}: "
+                f"{error.strerror or error}",
+                hint="start it, or name its socket with --docker-host",
+            ) from error
+
+    # --- pass through ---
+
+    async def proxy_request(
+        self, request: IncomingRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> bool:
+        """Proxy a request and its response byte for byte, including hijacked connections.
+
+        Returns:
+            Whether the client's connection can have another request.
+
+        Raises:
+            Unavailable: The engine does not respond.
+            OSError: The client or the engine has gone.
+        """
+        from_engine, to_engine = await self._connect()
+        tracker = _ResponseTracker(request)
+        sending = asyncio.create_task(
+            _forward_request(request, reader, to_engine, tracker.is_tunnel)
+        )
+        try:
+            while not tracker.is_over and (data := await from_engine.read(CHUNK_BYTES)):
+                writer.write(data)
+                await writer.drain()
+                tracker.take(data)
+        finally:
+            sending.cancel()
+            await asyncio.wait({sending})
+            to_engine.close()
+        with contextlib.suppress(asyncio.CancelledError, OSError):
+            sending.result()
+        return tracker.can_keep_alive and request.is_whole
+
+    # --- ask ---
+
+    async def ask(
+        self,
+        method: str,
+        uri: str,
+        headers: Mapping[str, str] | None = None,
+        *,
+        body: bytes = b"",
+    ) -> EngineReply:
+        """Send a request and return the engine's response; a body is JSON or a tar archive.
+
+        Raises:
+            Unavailable: It does not respond.
+            PeerMisbehaved: Its response is too long, or no HTTP.
+        """
+        content = bytearray()
+        async with self._open_request(method, uri, headers or {}, body) as (response, pieces):
+            async for piece in pieces:
+                content += piece
+                if len(content) > _REPLY_BYTES_MAX:
+                    raise PeerMisbehaved(f"the engine's answer to {uri} is too long")
+        response_headers = {
+            name.decode(): value.decode("latin-1") for name, value in response.headers
+        }
+        return EngineReply(response.status_code, response_headers, bytes(content))
+
+    async def lines(self, uri: str) -> AsyncGenerator[bytes, None]:
+        """Yield the lines of a stream, each with its end.
+
+        Raises:
+            InvalidRequest: The engine refuses.
+            Unavailable: It does not respond.
+        """
+        rest = b""
+        async with self._open_request("GET", uri, {}) as (response, pieces):
+            async for piece in pieces:
+                if response.status_code >= 400:
+                    raise InvalidRequest(_error_message(piece))
+                *complete, rest = (rest + piece).split(b"\n")
+                for line in complete:
+                    yield line + b"\n"
+                if len(rest) > HEAD_BYTES_MAX:
+                    raise PeerMisbehaved("a line of the engine's events is too long")
+
+    @contextlib.asynccontextmanager
+    async def _open_request(
+        self, method: str, uri: str, headers: Mapping[str, str], body: bytes = b""
+    ) -> AsyncGenerator[tuple[h11.Response, AsyncGenerator[bytes, None]], None]:
+        reader, writer = await self._connect()
+        parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
+        all_headers = [("Host", "docker"), ("Connection", "close"), *headers.items()]
+        if body:
+            all_headers += [
+                ("Content-Type", "application/json"),
+                ("Content-Length", str(len(body))),
+            ]
+        try:
+            writer.write(
+                parser.send(h11.Request(method=method, target=uri, headers=all_headers)) or b""
+            )
+            if body:
+                writer.write(parser.send(h11.Data(body)) or b"")
+            writer.write(parser.send(h11.EndOfMessage()) or b"")
+            while not isinstance(event := await _next_event(parser, reader), h11.Response):
+                pass
+            async with contextlib.aclosing(_body_chunks(parser, reader)) as pieces:
+                yield event, pieces
+        except h11.ProtocolError as error:
+            raise PeerMisbehaved(
+                f"the Docker Engine closed the connection early: {error}"
+            ) from error
+        except OSError as error:
+            raise Unavailable(f"the Docker Engine closed the connection: {error}") from error
+        finally:
+            writer.close()
+
+
+def _error_message(body: bytes) -> str:
+    """Return the message of an engine's error response."""
+    try:
+        return str(json.loads(body)["message"])
+    except (ValueError, KeyError, TypeError):
+        return body.decode(errors="replace")[:1000]
+
+
+async def _next_event(parser: h11.Connection, reader: asyncio.StreamReader) -> object:
+    while (event := parser.next_event()) is h11.NEED_DATA:
+        parser.receive_data(await reader.read(CHUNK_BYTES))
+    return event
+
+
+async def _body_chunks(
+    parser: h11.Connection, reader: asyncio.StreamReader
+) -> AsyncGenerator[bytes, None]:
+    while isinstance(event := await _next_event(parser, reader), h11.Data):
+        yield bytes(event.data)
+
+
+async def _forward_request(
+    request: IncomingRequest,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+    is_tunnel: asyncio.Event,
+) -> None:
+    """Forward a request to the engine, then the client's further bytes if it becomes a tunnel.
+
+    A client's half-close is forwarded too, so that the engine cancels the operation.
+    """
+    data = request.take()
+    while True:
+        writer.write(data)
+        await writer.drain()
+        if request.is_whole:
+            break
+        if not (data := await reader.read(CHUNK_BYTES)):
+            writer.write_eof()
+            return
+        try:
+            request.feed(data)
+        except h11.RemoteProtocolError:
+            writer.transport.abort()  # it would wait for the rest
+            raise
+        data = request.take()
+    while not is_tunnel.is_set():
+        if request.behind:
+            await is_tunnel.wait()  # until then it may be the next request
+        elif data := await reader.read(CHUNK_BYTES):
+            request.behind = data
+        else:
+            writer.write_eof()
+            return
+    data, request.behind = request.behind, b""
+    while True:
+        writer.write(data)
+        await writer.drain()
+        if not (data := await reader.read(CHUNK_BYTES)):
+            break
+    writer.write_eof()

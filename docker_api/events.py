@@ -1,0 +1,155 @@
+"""Serves `/events` by merging the cluster's events with those of the local engine."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import AsyncGenerator, Coroutine
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
+
+from dray.clock import Clock
+from dray.docker_api.cluster import Cluster
+from dray.docker_api.core.answers.swarm_events import (
+    event_message,
+    matches_filters,
+    wants_engine_events,
+    wants_swarm_events,
+)
+from dray.docker_api.core.entries import Filters, parse_filters
+from dray.docker_api.core.routes import Route
+from dray.docker_api.engine import Engine
+from dray.docker_api.replies import HandlerResult, Stream
+from dray.errors import DrayError
+from dray.model import Event
+from dray.views import WatchKind
+
+__all__ = ["Events"]
+
+_QUEUE_SIZE: Final = 100  # events that wait for a slow reader
+_RETRY_INTERVAL_S: Final = 10.0  # after the cluster's event stream fails
+_Queue: TypeAlias = asyncio.Queue[bytes | None]
+
+
+@dataclass(frozen=True, slots=True)
+class _TimeRange:
+    """The `since` and `until` of a request; None means new events only, or no end."""
+
+    since_s: float | None
+    until_s: float | None
+
+    def has(self, event: Event, *, is_new: bool) -> bool:
+        """Return whether an event is wanted."""
+        if self.until_s is not None and event.unix_s > self.until_s:
+            return False
+        return is_new or (self.since_s is not None and event.unix_s >= self.since_s)
+
+
+@dataclass(slots=True)
+class _Cursor:
+    """The position in the cluster's event stream.
+
+    Attributes:
+        is_new: The initial backlog has been read, so further events are new.
+        last: The highest sequence number seen.
+    """
+
+    is_new: bool = False
+    last: int = 0
+
+
+class Events:
+    """The handler of `/events`."""
+
+    def __init__(self, cluster: Cluster, engine: Engine, clock: Clock) -> None:
+        """Use the cluster and the engine as event sources."""
+        self._cluster = cluster
+        self._engine = engine
+        self._clock = clock
+
+    async def stream(self, target: Route) -> HandlerResult:
+        """Stream events; return None to let the engine serve a request for local events only."""
+        filters = parse_filters(target.value("filters"))
+        if not wants_swarm_events(filters):
+            return None
+        period = _TimeRange(target.unix_s("since"), target.unix_s("until"))
+        kind = "jsonl" if target.version >= (1, 52) else "json"
+        return Stream(self._merge_events(target.uri, filters, period), f"application/{kind}")
+
+    async def _merge_events(
+        self, uri: str, filters: Filters, period: _TimeRange
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield events from both sources as they arrive.
+
+        Without `until`, the stream lasts as long as the engine's, or the cluster's if that is the
+        only source.
+        """
+        queue: _Queue = asyncio.Queue(_QUEUE_SIZE)
+        sources = []
+        if wants_engine_events(filters):
+            with contextlib.suppress(DrayError):  # without an engine the cluster's events go on
+                await self._engine.ask("GET", "/_ping")
+                sources.append(self._pump_engine_events(uri, queue))
+        if sources and period.until_s is None:
+            sources.append(self._pump_cluster_events_forever(filters, period, queue))
+        else:
+            sources.append(self._pump_cluster_events(filters, period, queue, _Cursor()))
+        running = [asyncio.create_task(_run_source(source, queue)) for source in sources]
+        try:
+            for _ in range(len(running) if period.until_s else 1):
+                while (data := await queue.get()) is not None:
+                    yield data
+        finally:
+            for task in running:
+                task.cancel()
+            await asyncio.wait(running)
+
+    async def _pump_engine_events(self, uri: str, queue: _Queue) -> None:
+        async with contextlib.aclosing(self._engine.lines(uri)) as lines:
+            async for line in lines:
+                await queue.put(line)
+
+    async def _pump_cluster_events_forever(
+        self, filters: Filters, period: _TimeRange, queue: _Queue
+    ) -> None:
+        """Queue the cluster's events, retrying after failures; never returns."""
+        cursor = _Cursor()
+        while True:
+            with contextlib.suppress(DrayError):
+                await self._pump_cluster_events(filters, period, queue, cursor)
+            await self._clock.sleep(_RETRY_INTERVAL_S)
+
+    async def _pump_cluster_events(
+        self, filters: Filters, period: _TimeRange, queue: _Queue, cursor: _Cursor
+    ) -> None:
+        """Put the cluster's events into the queue until the period is over."""
+        left_s = None
+        if period.until_s is not None:
+            left_s = max(0.0, period.until_s - self._clock.unix_s())
+        async with self._cluster.client() as client:
+            nodes = (await client.list_nodes()).nodes
+            ids = {node.record.name: str(node.record.node_id) for node in nodes}
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(left_s or None):
+                    async for reply in client.watch([WatchKind.EVENT], is_patient=True):
+                        for event in [change.event for change in reply.changes if change.event]:
+                            is_duplicate = (
+                                event.sequence <= cursor.last
+                            )  # after a break all come again
+                            cursor.last = max(cursor.last, event.sequence)
+                            if is_duplicate or not period.has(event, is_new=cursor.is_new):
+                                continue
+                            message = event_message(event, ids)
+                            if message is not None and matches_filters(message, filters):
+                                await queue.put(json.dumps(message).encode() + b"\n")
+                        cursor.is_new |= reply.is_complete
+                        if cursor.is_new and left_s == 0:
+                            return
+
+
+async def _run_source(source: Coroutine[Any, Any, None], queue: _Queue) -> None:
+    """Run a source and queue an end marker; if the stream ends early, the client reconnects."""
+    with contextlib.suppress(DrayError):
+        await source
+    await queue.put(None)

@@ -1,0 +1,153 @@
+"""Serves the Docker API's log endpoints for services and tasks."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncGenerator, Iterable
+from typing import Final
+
+from dray.client import Client
+from dray.clock import Clock
+from dray.docker_api.cluster import Cluster
+from dray.docker_api.core.answers.log_frames import SYSTEM_ERROR, LogFormat, frame, log_line
+from dray.docker_api.core.names import service_id
+from dray.docker_api.core.routes import Route
+from dray.docker_api.reads import ReadHandlers
+from dray.docker_api.replies import HandlerResult, Stream
+from dray.errors import DrayError, InvalidRequest, Unavailable
+from dray.model import TERMINAL_ATTEMPT_STATES
+from dray.names import TaskId
+from dray.views import LogLine, LogPositions, LogQuery, Service
+
+__all__ = ["Logs"]
+
+_RETRY_INTERVAL_S: Final = 1.0  # after a scheduler was lost
+_TAIL_MAX: Final = 100_000
+
+
+class Logs:
+    """The handlers of the log endpoints."""
+
+    def __init__(self, cluster: Cluster, reads: ReadHandlers, clock: Clock) -> None:
+        """Read from the cluster; `reads` finds what is named."""
+        self._cluster = cluster
+        self._reads = reads
+        self._clock = clock
+
+    async def service_logs(self, target: Route) -> HandlerResult:
+        """Stream the lines of a service."""
+        async with self._cluster.client() as client:
+            service = await self._reads.find_service(client, target.name)
+        return self._stream(
+            target, _parse_query(target, service), _LineEncoder(_parse_format(target, service))
+        )
+
+    async def task_logs(self, target: Route) -> HandlerResult:
+        """Stream the lines of one task."""
+        async with self._cluster.client() as client:
+            task, service = await self._reads.find_task(client, target.name)
+        report = task.observed
+        has_ended = report is not None and report.state in TERMINAL_ATTEMPT_STATES
+        query = _parse_query(target, service, (task.slot.slot,), has_ended=has_ended)
+        return self._stream(
+            target, query, _LineEncoder(_parse_format(target, service), task.task_id)
+        )
+
+    def _stream(self, target: Route, query: LogQuery, lines: _LineEncoder) -> Stream:
+        kind = "multiplexed" if target.version >= (1, 42) and not lines.how.is_raw else "raw"
+        return Stream(self._stream_frames(query, lines), f"application/vnd.docker.{kind}-stream")
+
+    async def _stream_frames(
+        self, query: LogQuery, lines: _LineEncoder
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield encoded lines; when following, retry while the cluster is unavailable."""
+        began_s, positions, rest = self._clock.unix_s(), LogPositions(), query
+        has_begun = False
+        missing: list[str] = []
+        while True:
+            try:
+                async with (
+                    self._cluster.client() as client,
+                    contextlib.aclosing(client.stream_logs(rest)) as replies,
+                ):
+                    async for reply in replies:
+                        positions.note(reply.lines)
+                        has_begun |= bool(reply.lines)
+                        if data := await lines.written(client, query, reply.lines):
+                            yield data
+                        if not query.follow:  # else they come later
+                            missing += [
+                                notice.message for notice in reply.notices if notice.node_id
+                            ]
+                break
+            except DrayError as error:
+                if not query.follow or not (error.retryable or isinstance(error, Unavailable)):
+                    missing.append(str(error))
+                    break
+            if has_begun or query.tail == 0:  # else the last lines are still to come
+                rest = positions.rest_of(query, began_s)
+            await self._clock.sleep(_RETRY_INTERVAL_S)
+        if missing and not lines.how.is_raw:
+            yield frame(SYSTEM_ERROR, "\n".join(missing).encode())
+
+
+class _LineEncoder:
+    """Encodes the log lines of one service.
+
+    Attributes:
+        how: The request's format options.
+    """
+
+    def __init__(self, how: LogFormat, only: TaskId | None = None) -> None:
+        """Encode lines in the format `how`; with `only`, just those of one task."""
+        self.how = how
+        self._only = only
+        self._nodes: dict[TaskId, str] = {}
+
+    async def written(self, client: Client, query: LogQuery, lines: Iterable[LogLine]) -> bytes:
+        """Return lines of the query as bytes."""
+        wanted = [line for line in lines if self._only in (None, line.task_id)]
+        if self.how.has_details and any(line.task_id not in self._nodes for line in wanted):
+            listed = await client.list_tasks(query.project, query.services, with_ended=True)
+            self._nodes = dict.fromkeys((line.task_id for line in wanted), "")
+            self._nodes |= {
+                task.task_id: task.node_id or "" for task in listed.tasks if task.task_id
+            }
+        service = service_id(query.project, query.services[0])
+        return b"".join(
+            log_line(line, self.how, self._nodes.get(line.task_id, ""), service) for line in wanted
+        )
+
+
+def _parse_format(target: Route, service: Service) -> LogFormat:
+    """Return the request's format options.
+
+    Raises:
+        InvalidRequest: Neither stdout nor stderr is requested.
+    """
+    log_format = LogFormat(
+        target.is_set("stdout"),
+        target.is_set("stderr"),
+        target.is_set("timestamps"),
+        target.is_set("details"),
+        service.record.spec.task.container.tty,
+    )
+    if not (log_format.stdout or log_format.stderr):
+        raise InvalidRequest("must specify at least one of 'stdout' or 'stderr'")
+    return log_format
+
+
+def _parse_query(
+    target: Route, service: Service, slots: tuple[int, ...] = (), *, has_ended: bool = False
+) -> LogQuery:
+    """Build the log query from the request's parameters."""
+    tail = target.value("tail")
+    is_number = tail.isdecimal() and len(tail) < 10  # all other words mean all, as for Docker
+    return LogQuery(
+        service.record.project,
+        (service.record.spec.name,),
+        slots,
+        tail=min(int(tail), _TAIL_MAX) if is_number else None,
+        since_unix_s=target.unix_s("since"),
+        follow=target.is_set("follow") and not has_ended,
+    )

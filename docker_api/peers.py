@@ -1,0 +1,76 @@
+"""Identifies the peer of a Unix socket connection: a cluster task, or a process on the host."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import socket
+import struct
+from pathlib import Path
+from typing import Final
+
+from dray.docker_api.engine import Engine
+from dray.errors import DrayError, PermissionDenied
+from dray.names import TaskId, is_id
+
+__all__ = ["PeerResolver", "containers_in"]
+
+_CONTAINER_ID: Final = re.compile(r"[0-9a-f]{64}")
+_TASK_LABEL: Final = "dray.task-id"
+_UCRED: Final = struct.Struct("3i")  # Linux' `ucred`: process, user, group
+_CACHE_SIZE_MAX: Final = 1_000
+
+
+def containers_in(groups: str) -> list[str]:
+    """Return the containers that a process is in, the innermost first.
+
+    A container may run containers of its own.
+
+    Args:
+        groups: Its `/proc/…/cgroup`.
+    """
+    return list(dict.fromkeys(reversed(_CONTAINER_ID.findall(groups))))
+
+
+class PeerResolver:
+    """Maps socket connections to tasks.
+
+    The kernel reports the peer's process id and cgroup, and a container's cgroup path contains its
+    id. Containers of another engine are unknown to this one.
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        """Use `engine` to look up the task of a container."""
+        self._engine = engine
+        self._task_by_container: dict[str, str] = {}
+
+    async def task_of(self, connection: socket.socket) -> TaskId | None:
+        """Return the task that opened a connection; None for any other process on the host.
+
+        Raises:
+            PermissionDenied: The process has exited, so it cannot be identified.
+            Unavailable: The engine does not respond.
+        """
+        credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
+        process_id = _UCRED.unpack(credentials)[0]
+        try:
+            groups = await asyncio.to_thread(Path(f"/proc/{process_id}/cgroup").read_text)
+        except OSError as error:
+            raise PermissionDenied("cannot find out who has connected") from error
+        for container in containers_in(groups):
+            if task := await self._task_in(container):
+                return TaskId(task)
+        return None
+
+    async def _task_in(self, container: str) -> str:
+        """Return the task of a container; empty: it has none, or is another engine's."""
+        if container not in self._task_by_container:
+            reply = await self._engine.ask("GET", f"/containers/{container}/json")
+            labels = {} if reply.status >= 400 else reply.json()["Config"].get("Labels") or {}
+            if reply.status >= 400 and reply.status != 404:
+                raise DrayError(f"the Docker Engine does not tell whose container {container} is")
+            if len(self._task_by_container) >= _CACHE_SIZE_MAX:
+                self._task_by_container.clear()
+            task = labels.get(_TASK_LABEL, "")
+            self._task_by_container[container] = task if is_id(task) else ""
+        return self._task_by_container[container]

@@ -1,0 +1,395 @@
+"""Handles the Docker API endpoints that read cluster state."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from dray.client import Client
+from dray.clock import Clock
+from dray.docker_api.cluster import Cluster
+from dray.docker_api.core.answers import cluster_info, cluster_objects
+from dray.docker_api.core.answers.service_specs import service_spec
+from dray.docker_api.core.answers.services import services
+from dray.docker_api.core.answers.tasks import (
+    TaskContext,
+    task_entry,
+    task_id,
+    with_unreachable_fallback,
+)
+from dray.docker_api.core.entries import Entry, find, parse_filters, select
+from dray.docker_api.core.names import ProjectNames, service_id, service_name
+from dray.docker_api.core.routes import Route
+from dray.docker_api.core.values import Json
+from dray.docker_api.engine import Engine
+from dray.docker_api.replies import HandlerResult, Reply, json_reply
+from dray.errors import DrayError, NotFound, PermissionDenied, Unavailable, Unimplemented
+from dray.model import ServiceKey
+from dray.names import DOCKER_NETWORK, TaskId, dns_label, is_id
+from dray.revisions import revert_target
+from dray.views import Node, Service, Task
+
+__all__ = ["ReadHandlers"]
+
+_PER_SERVICE_QUERIES_MAX: Final = (
+    8  # services whose tasks are listed one by one; more: all tasks at once
+)
+_NODE_CACHE_TTL_S: Final = 1.0  # Traefik asks for the node of each task, one after the other
+_NETWORKS_TIMEOUT_S: Final = 5.0  # purely local clients wait no longer for the cluster
+_PING_HEADERS: Final = ("api-version", "builder-version", "docker-experimental", "ostype", "server")
+
+
+class ReadHandlers:
+    """The handlers of the read-only endpoints."""
+
+    def __init__(self, cluster: Cluster, engine: Engine, clock: Clock) -> None:
+        """Serve from the cluster and the local engine."""
+        self._cluster = cluster
+        self._engine = engine
+        self._clock = clock
+        self._node_cache: tuple[float, list[Entry]] = (-_NODE_CACHE_TTL_S, [])
+        self._local_node_name = ""  # set by `/info`
+
+    # --- system ---
+
+    async def ping(self, _: Route) -> HandlerResult:
+        """Report the API version, and present this host as a Swarm manager."""
+        try:
+            engine_headers = (await self._engine.ask("GET", "/_ping")).headers
+        except Unavailable:
+            engine_headers = {"api-version": cluster_info.API_VERSION, "ostype": "linux"}
+        headers = {name: engine_headers[name] for name in _PING_HEADERS if name in engine_headers}
+        headers |= {"Content-Type": "text/plain; charset=utf-8", "Swarm": "active/manager"}
+        return Reply(b"OK", headers=headers | {"Cache-Control": "no-cache"})
+
+    async def version(self, _: Route) -> HandlerResult:
+        """Return the engine's versions, and dray's."""
+        try:
+            version = (await self._engine.ask("GET", "/version")).json()
+        except Unavailable:
+            version = cluster_info.VERSION_WITHOUT_ENGINE
+        return json_reply(cluster_info.add_dray_component(version))
+
+    async def info(self, target: Route) -> HandlerResult:
+        """Return the engine's `/info`, with the cluster in its `Swarm` section."""
+        try:
+            reply = await self._engine.ask("GET", target.uri)
+        except Unavailable as error:
+            about: Any = {"Warnings": [error.message]}
+        else:
+            if reply.status >= 400:
+                return Reply(reply.body, reply.status)
+            about = reply.json()
+        try:
+            # The local node, if there is one, is named after the engine's host.
+            self._local_node_name = dns_label(about.get("Name", "").partition(".")[0])
+            swarm = await self._swarm(self._local_node_name)
+        except DrayError as error:
+            swarm = cluster_info.unreachable_info(str(error))
+        return json_reply(about | {"Swarm": swarm})
+
+    async def _swarm(self, here: str) -> Json:
+        async with self._cluster.client() as client:
+            record = await self._cluster.record(client)
+            status, listed = await asyncio.gather(client.get_status(), client.list_nodes())
+        managers = cluster_objects.manager_ids(status, listed.nodes)
+        return cluster_info.swarm_info(record, listed.nodes, managers, here)
+
+    async def swarm(self, _: Route) -> HandlerResult:
+        """Return the cluster."""
+        async with self._cluster.client() as client:
+            return json_reply(cluster_info.swarm_inspect(await self._cluster.record(client)))
+
+    # --- nodes ---
+
+    async def nodes(self, target: Route) -> HandlerResult:
+        """List nodes."""
+        return _list_response("node", await self._nodes(), target)
+
+    async def node(self, target: Route) -> HandlerResult:
+        """Return one node, from a cache that is at most `_NODE_CACHE_TTL_S` old."""
+        read_s, entries = self._node_cache
+        if self._clock.monotonic_s() - read_s >= _NODE_CACHE_TTL_S:
+            entries = await self._nodes()
+        entry = find("node", entries, target.name)
+        # `/info` presents every node as a manager. Clients such as Portainer's agent then read the
+        # node's `ManagerStatus`, and crash if it is missing.
+        status: Json = {"ManagerStatus": {}} if entry.name == self._local_node_name else {}
+        return json_reply(status | entry.json)
+
+    def invalidate_nodes(self) -> None:
+        """Invalidate the node cache after a change."""
+        self._node_cache = (-_NODE_CACHE_TTL_S, [])
+
+    async def _nodes(self) -> list[Entry]:
+        async with self._cluster.client() as client:
+            return (await self._fetch_nodes(client))[1]
+
+    async def _fetch_nodes(self, client: Client) -> tuple[Sequence[Node], list[Entry]]:
+        status, listed = await asyncio.gather(client.get_status(), client.list_nodes())
+        managers = cluster_objects.manager_ids(status, listed.nodes)
+        entries = cluster_objects.nodes(listed.nodes, managers)
+        self._node_cache = (self._clock.monotonic_s(), entries)
+        return listed.nodes, entries
+
+    async def find_node(self, client: Client, term: str) -> tuple[Node, str]:
+        """Return the node of an id or name, and its role.
+
+        Raises:
+            NotFound: There is none.
+        """
+        nodes, entries = await self._fetch_nodes(client)
+        entry = find("node", entries, term)
+        role = entry.json["Spec"]["Role"]
+        return next(node for node in nodes if node.record.node_id == entry.id), role
+
+    # --- services ---
+
+    async def services(self, target: Route) -> HandlerResult:
+        """List services."""
+        with_status = target.is_set("status")
+        async with self._cluster.client() as client:
+            if with_status:
+                listed = await self._cluster.observed(client.list_services)
+            else:
+                listed = await client.list_services()
+            entries = await self._entries(client, listed.services, with_status=with_status)
+        return _list_response("service", entries, target)
+
+    async def service(self, target: Route) -> HandlerResult:
+        """Return one service, with its previous spec."""
+        async with self._cluster.client() as client:
+            service = await self.find_service(client, target.name)
+            record = service.record
+            (entry,) = await self._entries(client, [service])
+            kept = (await client.list_revisions(record.project, record.spec.name)).revisions
+            names = (await self._cluster.names(client))(record.project)
+        # The one that a rollback returns to.
+        before = revert_target(
+            [revision for revision in kept if revision.revision <= record.revision]
+        )
+        specs = {"Spec": record} | ({} if before is None else {"PreviousSpec": before})
+        with_defaults = target.is_set("insertDefaults")
+        api_specs = {
+            name: service_spec(revision.spec, names, with_defaults=with_defaults)
+            for name, revision in specs.items()
+        }
+        return json_reply(entry.json | api_specs)
+
+    async def _entries(
+        self, client: Client, found: Sequence[Service], *, with_status: bool = False
+    ) -> list[Entry]:
+        names = await self._cluster.names(client)
+        record = await self._cluster.record(client)
+        return services(found, names, record, with_status=with_status)
+
+    async def find_service(self, client: Client, term: str) -> Service:
+        """Return the service of an id or name.
+
+        Raises:
+            NotFound: There is none.
+        """
+        by_id = {_id_of(service): service for service in (await client.list_services()).services}
+        return by_id[find("service", _lookup_entries(by_id), term).id]
+
+    # --- tasks ---
+
+    async def tasks(self, target: Route) -> HandlerResult:
+        """List tasks, and slots that wait for one."""
+        filters = dict(parse_filters(target.value("filters")))
+        async with self._cluster.client() as client:
+            by_id = {
+                _id_of(service): service for service in (await client.list_services()).services
+            }
+            if terms := filters.get("service"):
+                ids = frozenset(find("service", _lookup_entries(by_id), term).id for term in terms)
+                filters["service"] = ids
+                by_id = {api_id: by_id[api_id] for api_id in ids}
+            if terms := filters.get("node"):
+                listed = (await client.list_nodes()).nodes
+                nodes = [Entry(node.record.node_id, node.record.name, {}) for node in listed]
+                filters["node"] = frozenset(find("node", nodes, term).id for term in terms)
+            is_all = "service" not in filters or len(by_id) > _PER_SERVICE_QUERIES_MAX
+            tasks = await self._fetch_tasks(client, [] if is_all else list(by_id.values()))
+            entries = await self._task_entries(client, by_id.values(), tasks)
+        return json_reply([entry.json for entry in select("task", entries, filters)])
+
+    async def _fetch_tasks(self, client: Client, services: Sequence[Service]) -> list[Task]:
+        """Return the tasks of the given services, or of all if none is given."""
+        tasks: list[Task] = []
+        for project, names in [
+            (service.record.project, [service.record.spec.name]) for service in services
+        ]:
+            listing = partial(client.list_tasks, project, names, with_ended=True)
+            tasks += (await self._cluster.observed(listing)).tasks
+        if not services:
+            listing = partial(client.list_tasks, with_ended=True)
+            tasks += (await self._cluster.observed(listing)).tasks
+        return self._cluster.with_last_reports(tasks)
+
+    async def _task_entries(
+        self, client: Client, found: Iterable[Service], tasks: Sequence[Task]
+    ) -> list[Entry]:
+        names = await self._cluster.names(client)
+        cluster = await self._cluster.record(client)
+        newest = {_key_of(candidate): candidate for candidate in found}
+        contexts: dict[tuple[ServiceKey, int], TaskContext] = {}
+        entries = []
+        for task in with_unreachable_fallback(tasks):
+            service, number = newest.get(task.slot.service_key), task.service_revision
+            if service is None:  # removed meanwhile
+                continue
+            key = (task.slot.service_key, number)
+            if key not in contexts:
+                revision = await self._cluster.revision(client, service.record, number)
+                contexts[key] = TaskContext.of(
+                    service.record, revision, names(service.record.project), cluster
+                )
+            entries.append(task_entry(task, contexts[key]))
+        return entries
+
+    async def task(self, target: Route) -> HandlerResult:
+        """Return one task."""
+        async with self._cluster.client() as client:
+            task, service = await self.find_task(client, target.name)
+            (entry,) = await self._task_entries(client, [service], [task])
+        return json_reply(entry.json)
+
+    async def find_task(self, client: Client, term: str) -> tuple[Task, Service]:
+        """Return the task of an id, and its service.
+
+        Raises:
+            NotFound: There is none.
+        """
+        if is_id(term):
+            get_task = partial(client.get_task, TaskId(term))
+            task = (await self._cluster.observed(get_task)).task
+            assert task is not None
+            service = (await client.get_service(task.slot.project, task.slot.service)).service
+            assert service is not None
+            return self._cluster.with_last_reports([task])[0], service
+        services = (await client.list_services()).services
+        tasks = await self._fetch_tasks(client, [])
+        entries = await self._task_entries(client, services, tasks)
+        api_id = find("task", entries, term).id
+        task = next(task for task in tasks if task_id(task) == api_id)
+        key = task.slot.service_key
+        return task, next(service for service in services if _key_of(service) == key)
+
+    # --- networks, secrets and configs ---
+
+    async def networks(self, target: Route) -> HandlerResult:
+        """List the cluster's networks, then this host's own."""
+        filters = parse_filters(target.value("filters"))
+        if "swarm" not in filters.get("scope", ("swarm",)):
+            return None
+        entries = select("network", await self._networks(), filters)
+        networks = [entry.json for entry in entries]
+        try:
+            reply = await self._engine.ask("GET", target.uri)
+        except Unavailable:
+            return json_reply(networks)
+        if reply.status >= 400:
+            return Reply(reply.body, reply.status)
+        return json_reply(networks + reply.json())
+
+    async def network(self, target: Route) -> HandlerResult:
+        """Return a network of the cluster; another one is the engine's."""
+        scope = target.value("scope")
+        if scope == "swarm" and target.name in cluster_objects.PREDEFINED_NETWORKS:
+            return json_reply(cluster_objects.PREDEFINED_NETWORKS[target.name])
+        entry = None if scope == "local" else await self.find_network(target.name)
+        if entry is not None:
+            return json_reply(entry.json)
+        return None if scope else await self._network_of_tasks(target)
+
+    async def _network_of_tasks(self, target: Route) -> HandlerResult:
+        """Return the engine's task network with scope `swarm`; None for any other network.
+
+        Some programs take the address that they advertise to peers from a network of that scope.
+        """
+        reply = await self._engine.ask("GET", target.uri)
+        if reply.status >= 400 or (network := reply.json()).get("Name") != DOCKER_NETWORK:
+            return None
+        return json_reply(network | {"Scope": "swarm"})
+
+    async def find_network(self, term: str) -> Entry | None:
+        """Return a network of the cluster by its id or name; None: it has none."""
+        try:
+            return find("network", await self._networks(), term)
+        except NotFound:
+            return None
+
+    async def _networks(self) -> list[Entry]:
+        """Return the cluster's networks; none if it is unavailable, so local ones still work."""
+        try:
+            async with asyncio.timeout(_NETWORKS_TIMEOUT_S), self._cluster.client() as client:
+                record = await self._cluster.record(client)
+                projects = await self._cluster.projects(client)
+                all_services = (await client.list_services()).services
+        except (DrayError, TimeoutError):  # unreachable, or the caller lacks permission
+            return []
+        names = {stored.spec.name: ProjectNames.of(stored.spec) for stored in projects}
+        used = {
+            names[service.record.project].network(network.network)
+            for service in all_services
+            if service.record.project in names
+            for network in service.record.spec.task.networks
+        }
+        return cluster_objects.networks(projects, record, used)
+
+    async def secrets(self, target: Route) -> HandlerResult:
+        """List secrets."""
+        return _list_response("secret", await self._secrets(), target)
+
+    async def secret(self, target: Route) -> HandlerResult:
+        """Return one secret, without its content."""
+        return json_reply(find("secret", await self._secrets(), target.name).json)
+
+    async def _secrets(self) -> list[Entry]:
+        async with self._cluster.client() as client:
+            return cluster_objects.secrets(await self._cluster.projects(client))
+
+    async def configs(self, target: Route) -> HandlerResult:
+        """List configs, without their data."""
+        async with self._cluster.client() as client:
+            projects = await self._cluster.projects(client)
+        return _list_response("config", cluster_objects.configs(projects), target)
+
+    async def config(self, target: Route) -> HandlerResult:
+        """Return one config, with its data for those who may read it."""
+        async with self._cluster.client() as client:
+            projects = await self._cluster.projects(client)
+            entry = find("config", cluster_objects.configs(projects), target.name)
+            project, key = cluster_objects.locate_config(projects, entry.name)
+            try:
+                content = (await client.get_config(project, key)).content
+            except (PermissionDenied, Unimplemented):  # a viewer; a scheduler that is older
+                return json_reply(entry.json)
+        spec = entry.json["Spec"] | {"Data": base64.b64encode(content).decode()}
+        return json_reply(entry.json | {"Spec": spec})
+
+
+def _list_response(kind: str, entries: Iterable[Entry], target: Route) -> Reply:
+    """Return the entries that the query's filters let through."""
+    selected = select(kind, entries, parse_filters(target.value("filters")))
+    return json_reply([entry.json for entry in selected])
+
+
+def _key_of(service: Service) -> ServiceKey:
+    return ServiceKey(service.record.project, service.record.spec.name)
+
+
+def _id_of(service: Service) -> str:
+    return service_id(service.record.project, service.record.spec.name)
+
+
+def _lookup_entries(services: Mapping[str, Service]) -> list[Entry]:
+    """Return entries with only id and name, for `find`."""
+    return [
+        Entry(api_id, service_name(service.record.project, service.record.spec.name), {})
+        for api_id, service in services.items()
+    ]

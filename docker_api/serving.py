@@ -1,0 +1,271 @@
+"""Serves Docker's API on a Unix socket: each request goes to the cluster or to the engine."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from typing import Final, TypeAlias
+
+import h11
+
+from dray.clock import Clock
+from dray.docker_api.cluster import Cluster
+from dray.docker_api.core.container_names import with_task_names
+from dray.docker_api.core.http_status import status_of
+from dray.docker_api.core.routes import Call, Route, route_request
+from dray.docker_api.engine import Engine
+from dray.docker_api.events import Events
+from dray.docker_api.incoming import CHUNK_BYTES, IncomingRequest
+from dray.docker_api.logs import Logs
+from dray.docker_api.reads import ReadHandlers
+from dray.docker_api.replies import HandlerResult, Reply, Stream, error_reply
+from dray.docker_api.writes import WriteHandlers
+from dray.errors import DrayError, PermissionDenied
+
+__all__ = ["CONNECTIONS_MAX", "DockerApi", "refuse"]
+
+CONNECTIONS_MAX: Final = 1_000
+_DRAIN_TIMEOUT_S: Final = 10.0  # for a client to notice an early response while it is still sending
+_ReadHandler: TypeAlias = Callable[[Route], Awaitable[HandlerResult]]
+_WriteHandler: TypeAlias = Callable[[Route, bytes, str], Awaitable[HandlerResult]]
+
+
+class DockerApi:
+    """The API of one cluster and one engine."""
+
+    def __init__(
+        self, cluster: Cluster, engine: Engine, clock: Clock, *, is_read_only: bool = False
+    ) -> None:
+        """Serve the cluster and the engine; with `is_read_only`, reject all writes."""
+        reads = ReadHandlers(cluster, engine, clock)
+        logs = Logs(cluster, reads, clock)
+        self._engine = engine
+        self._is_read_only = is_read_only
+        writes = WriteHandlers(cluster, reads, clock)
+        self._writes: Mapping[Call, _WriteHandler] = {
+            Call.NODE_UPDATE: writes.update_node,
+            Call.NODE_REMOVE: writes.remove_node,
+            Call.SERVICE_CREATE: writes.create_service,
+            Call.SERVICE_UPDATE: writes.update_service,
+            Call.SERVICE_REMOVE: writes.remove_service,
+            Call.NETWORK_CREATE: writes.create_network,
+            Call.NETWORK_REMOVE: writes.remove_network,
+            Call.NETWORK_CONNECT: writes.connect_network,
+            Call.SECRET_CREATE: writes.create_secret,
+            Call.SECRET_UPDATE: writes.update_secret,
+            Call.SECRET_REMOVE: writes.remove_secret,
+            Call.CONFIG_CREATE: writes.create_config,
+            Call.CONFIG_UPDATE: writes.update_config,
+            Call.CONFIG_REMOVE: writes.remove_config,
+        }
+        self._reads: Mapping[Call, _ReadHandler] = {
+            Call.PING: reads.ping,
+            Call.VERSION: reads.version,
+            Call.INFO: reads.info,
+            Call.EVENTS: Events(cluster, engine, clock).stream,
+            Call.SWARM: reads.swarm,
+            Call.NODES: reads.nodes,
+            Call.NODE: reads.node,
+            Call.SERVICES: reads.services,
+            Call.SERVICE: reads.service,
+            Call.SERVICE_LOGS: logs.service_logs,
+            Call.TASKS: reads.tasks,
+            Call.TASK: reads.task,
+            Call.TASK_LOGS: logs.task_logs,
+            Call.NETWORKS: reads.networks,
+            Call.NETWORK: reads.network,
+            Call.SECRETS: reads.secrets,
+            Call.SECRET: reads.secret,
+            Call.CONFIGS: reads.configs,
+            Call.CONFIG: reads.config,
+        }
+        self._connection_tasks: set[asyncio.Task[None]] = set()
+
+    async def serve(self, listener: socket.socket) -> None:
+        """Serve until cancelled; then all connections end."""
+        server = await asyncio.start_unix_server(self.take, sock=listener, limit=CHUNK_BYTES)
+        try:
+            await server.serve_forever()
+        finally:
+            server.close()
+            await self.end()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no client is connected."""
+        return not self._connection_tasks
+
+    async def end(self) -> None:
+        """End all connections."""
+        for task in self._connection_tasks:
+            task.cancel()
+        if self._connection_tasks:
+            await asyncio.wait(self._connection_tasks)
+
+    async def take(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serve one connection."""
+        task = asyncio.current_task()
+        assert task is not None
+        self._connection_tasks.add(task)
+        try:
+            if len(self._connection_tasks) <= CONNECTIONS_MAX:
+                with contextlib.suppress(OSError):  # the client has gone
+                    await self._serve_requests(reader, writer)
+        except asyncio.CancelledError:
+            return  # the server ends, or the client of a stream has gone
+        finally:
+            self._connection_tasks.discard(task)
+            writer.close()
+
+    async def _serve_requests(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        """Serve the requests of a keep-alive connection in turn."""
+        leftover = b""
+        while True:
+            try:
+                request = await IncomingRequest.read(reader, leftover)
+            except h11.RemoteProtocolError as error:
+                await _refuse_malformed(writer, error)
+                await _drain_client(reader, writer)
+                return
+            if request is None:
+                return
+            if not await self._serve_request(request, reader, writer):
+                if not request.is_whole:
+                    await _drain_client(reader, writer)
+                return
+            leftover = request.behind
+
+    async def _serve_request(
+        self, request: IncomingRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> bool:
+        """Serve a request; return whether the connection may have another one."""
+        target = route_request(request.method, request.uri)
+        try:
+            if self._is_read_only and not _is_read_request(request):
+                raise PermissionDenied("this socket is read-only")
+            if target.call is None and not target.instead:
+                request.change_uri(with_task_names(request.uri))
+                return await self._engine.proxy_request(request, reader, writer)
+            body = await request.body(reader, writer)
+            answer = await self._dispatch(target, body, request.headers.get("x-registry-auth", ""))
+            if answer is None:
+                return await self._engine.proxy_request(request, reader, writer)
+        except DrayError as error:
+            answer = _error_response(error)
+        return await _respond(answer, request, reader, writer)
+
+    async def _dispatch(self, target: Route, body: bytes, auth: str) -> HandlerResult:
+        if target.call is None:
+            return error_reply(501, f"not supported by dray: {target.instead}")
+        if target.call in self._reads:
+            return await self._reads[target.call](target)
+        return await self._writes[target.call](target, body, auth)
+
+
+async def refuse(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, error: DrayError
+) -> None:
+    """Respond to a connection's first request with an error, and close it."""
+    try:
+        with contextlib.suppress(OSError, h11.RemoteProtocolError):
+            if request := await IncomingRequest.read(reader, b""):
+                await _respond(_error_response(error), request, reader, writer)
+                if not request.is_whole:
+                    await _drain_client(reader, writer)
+    finally:
+        writer.close()
+
+
+async def _drain_client(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Half-close the connection, and discard input until the client closes it.
+
+    A client that is still sending when the connection closes reports a broken pipe instead of the
+    response.
+    """
+    writer.write_eof()
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_DRAIN_TIMEOUT_S):
+            while await reader.read(CHUNK_BYTES):
+                pass
+
+
+def _error_response(error: DrayError) -> Reply:
+    return error_reply(status_of(error), str(error))
+
+
+def _is_read_request(request: IncomingRequest) -> bool:
+    """Return whether a request changes nothing; an upgraded one could write to a container."""
+    return request.method in ("GET", "HEAD") and "upgrade" not in request.headers
+
+
+async def _respond(
+    answer: Reply | Stream,
+    request: IncomingRequest,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+) -> bool:
+    """Send a response; return whether the connection may have another request."""
+    parser = request.parser
+    if isinstance(answer, Reply):
+        headers = [*answer.headers.items(), ("Content-Length", str(len(answer.body)))]
+    else:
+        headers = [("Content-Type", answer.content_type)]
+    if not request.is_whole:
+        headers.append(("Connection", "close"))
+    status = answer.status if isinstance(answer, Reply) else 200
+    writer.write(parser.send(h11.Response(status_code=status, headers=headers)) or b"")
+    if isinstance(answer, Reply):
+        if request.method != "HEAD":
+            writer.write(parser.send(h11.Data(data=answer.body)) or b"")
+    else:
+        await _stream(answer.pieces, request, reader, writer)
+    writer.write(parser.send(h11.EndOfMessage()) or b"")
+    await writer.drain()
+    return request.is_whole and parser.our_state is h11.DONE
+
+
+async def _stream(
+    pieces: AsyncGenerator[bytes, None],
+    request: IncomingRequest,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+) -> None:
+    """Send chunks as they arrive, until they end or the client disconnects."""
+
+    async def send() -> None:
+        async with contextlib.aclosing(pieces):
+            async for piece in pieces:
+                writer.write(request.parser.send(h11.Data(data=piece)) or b"")
+                await writer.drain()
+
+    async def watch() -> None:
+        while not request.behind:
+            request.behind = await reader.read(CHUNK_BYTES)
+            if not request.behind:
+                raise ConnectionError("the client has disconnected")
+
+    await writer.drain()
+    sending, watching = asyncio.create_task(send()), asyncio.create_task(watch())
+    try:
+        await asyncio.wait({sending, watching}, return_when=asyncio.FIRST_COMPLETED)
+        if watching.done():
+            watching.result()
+        await sending
+    finally:
+        for task in (sending, watching):
+            task.cancel()
+        await asyncio.wait({sending, watching})
+
+
+async def _refuse_malformed(writer: asyncio.StreamWriter, error: h11.RemoteProtocolError) -> None:
+    """Send an error response to a malformed HTTP request."""
+    parser = h11.Connection(h11.SERVER)
+    reply = error_reply(error.error_status_hint, f"malformed request: {error}")
+    headers = [("Connection", "close"), ("Content-Length", str(len(reply.body)))]
+    writer.write(parser.send(h11.Response(status_code=reply.status, headers=headers)) or b"")
+    writer.write(parser.send(h11.Data(data=reply.body)) or b"")
+    await writer.drain()

@@ -1,0 +1,405 @@
+"""Handles the Docker API endpoints that change the cluster, with the caller's permissions."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final, TypeAlias
+
+from dray.client import Client, Write
+from dray.clock import Clock
+from dray.docker_api.cluster import Cluster
+from dray.docker_api.core.answers.cluster_objects import StoredProject
+from dray.docker_api.core.changes import (
+    credentials,
+    node_change,
+    parse_config,
+    parse_network,
+    parse_secret,
+    project_key_of,
+)
+from dray.docker_api.core.entries import Entry, find
+from dray.docker_api.core.names import (
+    NO_STACK,
+    ProjectNames,
+    known_names,
+    service_id,
+    service_name,
+)
+from dray.docker_api.core.requests import get_integer, get_object, get_string, parse_body
+from dray.docker_api.core.routes import Route
+from dray.docker_api.core.service_requests import ServiceRequest, changed_service, new_service
+from dray.docker_api.core.values import object_id
+from dray.docker_api.reads import ReadHandlers
+from dray.docker_api.replies import HandlerResult, Reply, json_reply
+from dray.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    InvalidRequest,
+    NotFound,
+    RevisionConflict,
+    Unimplemented,
+)
+from dray.model import (
+    ConfigSpec,
+    NetworkSpec,
+    ProjectSpec,
+    SecretSpec,
+    ServiceModeKind,
+    ServiceRecord,
+)
+from dray.names import check_project_name, check_service_name
+
+__all__ = ["WriteHandlers"]
+
+_PARTIAL_APPLY_WIRE_MINOR: Final = 4  # first `wire_minor` that supports partial applies
+_ATTEMPTS_MAX: Final = 10  # on revision conflicts
+_REMOVAL_TIMEOUT_S: Final = 30.0  # a redeployed stack waits this long for its removal to finish
+_POLL_INTERVAL_S: Final = 0.25
+_REMOVED_MAX: Final = 10_000
+_OUT_OF_SEQUENCE: Final = "update out of sequence"  # clients retry on this exact message
+_Entry: TypeAlias = NetworkSpec | ConfigSpec | SecretSpec
+_SECTIONS: Final = {NetworkSpec: "networks", ConfigSpec: "configs", SecretSpec: "secrets"}
+
+
+@dataclass(frozen=True, slots=True)
+class _ProjectResource:
+    """A network, config or secret, and the project that defines it."""
+
+    entry: _Entry
+    stored: StoredProject
+
+
+class WriteHandlers:
+    """The handlers of the endpoints that change state."""
+
+    def __init__(self, cluster: Cluster, reads: ReadHandlers, clock: Clock) -> None:
+        """Write to the cluster; `reads` finds what is named."""
+        self._cluster = cluster
+        self._reads = reads
+        self._clock = clock
+        self._removed: dict[str, None] = {}  # ids of resources removed with their stack
+
+    # --- services ---
+
+    async def create_service(self, target: Route, body: bytes, auth: str) -> HandlerResult:
+        """Create a service."""
+        request = parse_body(body)
+        request["Name"] = name = get_string(request, "Name") or f"service-{secrets.token_hex(4)}"
+        place = project_key_of(request)
+        check_project_name(place.project)
+        check_service_name(place.key)
+        async with self._cluster.client() as client:
+            for _ in range(_ATTEMPTS_MAX):
+                stored = await self._get_project(client, place.project)
+                with contextlib.suppress(NotFound):
+                    await client.get_service(place.project, place.key)
+                    raise AlreadyExists(f"service {name} already exists")
+                names = _names_of(stored, place.project)
+                wanted = new_service(place.key, request, names, await self._known_names(client))
+                if await self._try_apply(client, stored, wanted, auth):
+                    api_id = service_id(place.project, place.key)
+                    return json_reply({"ID": api_id, "Warnings": _warnings(wanted)}, 201)
+        raise RevisionConflict(_OUT_OF_SEQUENCE)
+
+    async def update_service(self, target: Route, body: bytes, auth: str) -> HandlerResult:
+        """Update a service, or roll it back."""
+        request = parse_body(body)
+        async with self._cluster.client() as client:
+            for _ in range(_ATTEMPTS_MAX):
+                record = (await self._reads.find_service(client, target.name)).record
+                _check_version(target, record.revision)
+                project, service = record.project, record.spec.name
+                if target.value("rollback"):
+                    write = Write(if_revision=record.revision)
+                    await client.revert_service(project, service, write=write)
+                    return json_reply({"Warnings": None})
+                if get_string(request, "Name") not in ("", service_name(project, service)):
+                    raise InvalidRequest("renaming services is not supported")
+                stored = await self._get_project(client, project)
+                newest = (await client.get_service(project, service)).service
+                if newest is None or newest.record.revision != record.revision:
+                    continue  # it was changed between the two
+                names = _names_of(stored, project)
+                known = await self._known_names(client)
+                wanted = changed_service(record.spec, request, names, known)
+                force = get_integer(get_object(request, "TaskTemplate"), "ForceUpdate") or 0
+                is_forced = force != record.spec.task.force
+                replicas = _replicas_if_only_scaled(record, wanted)
+                if replicas is not None and not is_forced:
+                    await client.scale_services(project, {service: replicas})
+                    return json_reply({"Warnings": None})
+                if await self._try_apply(client, stored, wanted, auth, is_forced=is_forced):
+                    return json_reply({"Warnings": _warnings(wanted)})
+        raise RevisionConflict(_OUT_OF_SEQUENCE)
+
+    async def _try_apply(
+        self,
+        client: Client,
+        stored: StoredProject | None,
+        wanted: ServiceRequest,
+        auth: str,
+        *,
+        is_forced: bool = False,
+    ) -> bool:
+        """Apply a service; return False if its project was changed concurrently."""
+        image = wanted.service.task.container.image.reference
+        await self._check_schedulers(client)
+        try:
+            await client.apply_project(
+                wanted.project,
+                Write(if_revision=stored.project.revision if stored else 0),
+                registry_credentials=credentials(auth, image),
+                force_replace=is_forced,
+                is_partial=True,
+            )
+        except RevisionConflict:
+            return False
+        return True
+
+    async def remove_service(self, target: Route, _: bytes, __: str) -> HandlerResult:
+        """Remove a service; removing a stack's last one removes the stack, but not its data."""
+        async with self._cluster.client() as client:
+            record = (await self._reads.find_service(client, target.name)).record
+            siblings = (await client.list_services(record.project)).services
+            if record.project != NO_STACK and len(siblings) == 1:
+                await self._remove_project(client, record.project)
+            elif record.spec.dray.run is not None:  # a one-off run is removed when it stops
+                await client.stop_run(record.project, record.spec.name)
+            else:
+                await self._remove(client, record.project, f"services.{record.spec.name}")
+        return Reply(b"")
+
+    # --- networks, secrets and configs ---
+
+    async def create_network(self, target: Route, body: bytes, _: str) -> HandlerResult:
+        """Create an overlay network; other networks are left to the engine."""
+        request = parse_body(body)
+        if request.get("Driver") != "overlay" and request.get("Scope") != "swarm":
+            return None
+        project, network = parse_network(request)
+        await self._create_resource(project, network)
+        return json_reply({"Id": object_id("network", network.name), "Warning": ""}, 201)
+
+    async def remove_network(self, target: Route, _: bytes, __: str) -> HandlerResult:
+        """Remove a network of the cluster; another one is the engine's."""
+        is_ours = await self._reads.find_network(target.name) or target.name in self._removed
+        return await self._remove_entry(target.name, NetworkSpec) if is_ours else None
+
+    async def connect_network(self, target: Route, _: bytes, __: str) -> HandlerResult:
+        """Refuse to attach a container of this host to a network of the cluster."""
+        if await self._reads.find_network(target.name) is None:
+            return None
+        raise Unimplemented("only services can be attached to networks of the cluster")
+
+    async def create_secret(self, target: Route, body: bytes, _: str) -> HandlerResult:
+        """Create a secret."""
+        project, secret = parse_secret(parse_body(body))
+        await self._create_resource(project, secret)
+        return json_reply({"ID": object_id("secret", secret.name)}, 201)
+
+    async def update_secret(self, target: Route, body: bytes, _: str) -> HandlerResult:
+        """Change a secret; services that use it get the new one."""
+        return await self._update(target, parse_secret(parse_body(body))[1])
+
+    async def remove_secret(self, target: Route, _: bytes, __: str) -> HandlerResult:
+        """Remove a secret."""
+        return await self._remove_entry(target.name, SecretSpec)
+
+    async def create_config(self, target: Route, body: bytes, _: str) -> HandlerResult:
+        """Create a config."""
+        project, config = parse_config(parse_body(body))
+        await self._create_resource(project, config)
+        return json_reply({"ID": object_id("config", config.name)}, 201)
+
+    async def update_config(self, target: Route, body: bytes, _: str) -> HandlerResult:
+        """Change a config; services that use it get the new one."""
+        return await self._update(target, parse_config(parse_body(body))[1])
+
+    async def remove_config(self, target: Route, _: bytes, __: str) -> HandlerResult:
+        """Remove a config."""
+        return await self._remove_entry(target.name, ConfigSpec)
+
+    async def _create_resource(self, project: str, entry: _Entry) -> None:
+        check_project_name(project)
+        section = _SECTIONS[type(entry)]
+        async with self._cluster.client() as client:
+            await self._get_project(client, project)
+            if await self._found(client, entry.name, type(entry)) is not None:
+                raise AlreadyExists(f"{section[:-1]} {entry.name} already exists")
+            await self._apply_partial(client, _project_with(project, entry))
+
+    async def _update(self, target: Route, entry: ConfigSpec | SecretSpec) -> HandlerResult:
+        async with self._cluster.client() as client:
+            resource = await self._found(client, target.name, type(entry))
+            if resource is None:
+                raise NotFound(f"{_SECTIONS[type(entry)][:-1]} {target.name} not found")
+            _check_version(target, resource.stored.project.revision)
+            if not entry.content:
+                raise Unimplemented(
+                    "labels cannot be changed without the data", hint="send the data as well"
+                )
+            changed = replace(entry, key=resource.entry.key, name=resource.entry.name)
+            await self._apply_partial(client, _project_with(resource.stored.spec.name, changed))
+        return Reply(b"")
+
+    async def _remove_entry(self, term: str, kind: type[_Entry]) -> HandlerResult:
+        section = _SECTIONS[kind]
+        async with self._cluster.client() as client:
+            resource = await self._found(client, term, kind)
+            if resource is None:
+                if term in self._removed:
+                    return Reply(b"", 204)
+                raise NotFound(f"{section[:-1]} {term} not found")
+            stored = resource.stored
+            project, path = stored.spec.name, f"{section}.{resource.entry.key}"
+            resources = (stored.spec.networks, stored.spec.configs, stored.spec.secrets)
+            has_more = (
+                sum(map(len, resources)) > 1 or (await client.list_services(project)).services
+            )
+            if stored.project.is_removing:
+                pass  # it goes with its last task
+            elif has_more:
+                await self._remove(client, project, path)
+            else:
+                await client.remove_project(project)
+        return Reply(b"", 204)
+
+    # --- nodes ---
+
+    async def update_node(self, target: Route, body: bytes, _: str) -> HandlerResult:
+        """Change a node's labels or availability."""
+        request = parse_body(body)
+        async with self._cluster.client() as client:
+            node, role = await self._reads.find_node(client, target.name)
+            _check_version(target, node.revision)
+            change = node_change(node.record, role, request)
+            await client.update_node(
+                node.record.node_id,
+                Write(if_revision=node.revision),
+                labels=change.labels,
+                labels_removed=change.labels_removed,
+                availability=change.availability,
+            )
+        self._reads.invalidate_nodes()
+        return Reply(b"")
+
+    async def remove_node(self, target: Route, _: bytes, __: str) -> HandlerResult:
+        """Remove a node for good."""
+        async with self._cluster.client() as client:
+            node, role = await self._reads.find_node(client, target.name)
+            if role == "manager":
+                raise FailedPrecondition(
+                    f"node {node.record.name} is a manager, and cannot be removed from another "
+                    "machine",
+                    hint="run `dray leave` there; `dray node rm` removes one that is lost",
+                )
+            await client.remove_node(node.record.node_id, force=target.is_set("force"))
+        self._reads.invalidate_nodes()
+        return Reply(b"")
+
+    # --- projects ---
+
+    async def _apply_partial(self, client: Client, project: ProjectSpec, *removed: str) -> None:
+        """Apply a partial project.
+
+        Raises:
+            Unimplemented: The schedulers are too old, and would take it for the complete project.
+        """
+        await self._check_schedulers(client)
+        await client.apply_project(project, is_partial=True, removed=removed)
+
+    async def _check_schedulers(self, client: Client) -> None:
+        if (await client.get_cluster_info()).wire_minor < _PARTIAL_APPLY_WIRE_MINOR:
+            raise Unimplemented(
+                "the cluster's schedulers are older than this command", hint="upgrade them first"
+            )
+
+    async def _remove(self, client: Client, project: str, path: str) -> None:
+        await self._apply_partial(client, ProjectSpec(project), path)
+
+    async def _remove_project(self, client: Client, project: str) -> None:
+        """Remove a stack, remembering its resources so that deleting them afterwards succeeds."""
+        for stored in await self._cluster.projects(client):
+            if stored.spec.name == project:
+                for section in _SECTIONS.values():
+                    for entry in getattr(stored.spec, section):
+                        self._removed[object_id(section[:-1], entry.name)] = None
+        while len(self._removed) > _REMOVED_MAX:
+            del self._removed[next(iter(self._removed))]
+        await client.remove_project(project)
+
+    async def _get_project(self, client: Client, name: str) -> StoredProject | None:
+        """Return a project, if there is one; wait for one that is being removed.
+
+        Raises:
+            FailedPrecondition: It is still there.
+        """
+        deadline_s = self._clock.monotonic_s() + _REMOVAL_TIMEOUT_S
+        while True:
+            projects = {
+                project.spec.name: project for project in await self._cluster.projects(client)
+            }
+            stored = projects.get(name)
+            if stored is None or not stored.project.is_removing:
+                return stored
+            if self._clock.monotonic_s() >= deadline_s:
+                raise FailedPrecondition(f"stack {name} is still being removed", hint="try again")
+            await self._clock.sleep(_POLL_INTERVAL_S)
+
+    async def _known_names(self, client: Client) -> dict[str, dict[str, str]]:
+        projects = await self._cluster.projects(client)
+        return known_names(stored.spec for stored in projects if not stored.project.is_removing)
+
+    async def _found(
+        self, client: Client, term: str, kind: type[_Entry]
+    ) -> _ProjectResource | None:
+        """Return a network, secret or config by its id or name; None: there is none."""
+        section = _SECTIONS[kind]
+        by_id = {
+            object_id(section[:-1], entry.name): _ProjectResource(entry, stored)
+            for stored in await self._cluster.projects(client)
+            for entry in getattr(stored.spec, section)
+            if not entry.external
+        }
+        entries = [Entry(api_id, resource.entry.name, {}) for api_id, resource in by_id.items()]
+        try:
+            return by_id[find(section[:-1], entries, term).id]
+        except NotFound:
+            return None
+
+
+def _project_with(name: str, entry: _Entry) -> ProjectSpec:
+    """Return a partial project that holds only this resource."""
+    match entry:
+        case NetworkSpec():
+            return ProjectSpec(name, networks=(entry,))
+        case ConfigSpec():
+            return ProjectSpec(name, configs=(entry,))
+        case SecretSpec():
+            return ProjectSpec(name, secrets=(entry,))
+
+
+def _names_of(stored: StoredProject | None, project: str) -> ProjectNames:
+    return ProjectNames.of(stored.spec if stored else ProjectSpec(project))
+
+
+def _check_version(target: Route, revision: int) -> None:
+    """Refuse a change of something that has changed since it was read."""
+    if target.value("version") != str(revision):
+        raise RevisionConflict(_OUT_OF_SEQUENCE)
+
+
+def _replicas_if_only_scaled(record: ServiceRecord, wanted: ServiceRequest) -> int | None:
+    """Return the new number of replicas if nothing else changes."""
+    before, after = record.spec.mode, wanted.service.mode
+    is_same = wanted.service == replace(record.spec, mode=after)
+    is_number = after == replace(before, replicas=after.replicas) != before
+    is_counted = before.kind is ServiceModeKind.REPLICATED
+    return after.replicas if is_same and is_number and is_counted else None
+
+
+def _warnings(wanted: ServiceRequest) -> Sequence[str] | None:
+    return wanted.warnings or None

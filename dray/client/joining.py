@@ -1,0 +1,135 @@
+"""Exchanges a join token for a client certificate, for `dray join` and `dray login`.
+
+Failures of the first connection are diagnosed and explained to the user, because TLS only reports
+that the connection was closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from dray.access.authority import certificate_request, key_pem, new_key
+from dray.access.tls_probe import ProbeResult, probe_scheduler
+from dray.access.token import Token
+from dray.addresses import HostPort
+from dray.client import Client, ClientLimits
+from dray.clock import SystemClock
+from dray.errors import DrayError, FailedPrecondition, Unavailable
+from dray.names import ClusterId
+from dray.tls import Tls
+
+if TYPE_CHECKING:
+    from dray.views import JoinResponse
+
+__all__ = ["JoinResult", "join_with_token", "wait_for_scheduler"]
+
+CLOCK_SKEW_MAX_S: Final = 300.0  # more skew makes logs misleading; certificates tolerate a day
+_RETRY_INTERVAL_S: Final = 1.0
+_LIMITS: Final = ClientLimits(call_s=20.0, attempt_s=10.0, unreachable_s=3.0)
+
+
+@dataclass(frozen=True, slots=True)
+class JoinResult:
+    """The credentials that a node or user has after joining.
+
+    Attributes:
+        reply: The cluster's response.
+        private_key: The locally generated key, PEM. It never leaves this host.
+        ahead_s: How far the local clock is ahead of the cluster's.
+    """
+
+    reply: JoinResponse
+    private_key: bytes
+    ahead_s: float = 0.0
+
+    @property
+    def tls(self) -> Tls:
+        """The TLS credentials for later connections to schedulers."""
+        from dray.access.identity import SERVER_NAME
+
+        return Tls(self.reply.certificate, self.private_key, self.reply.authorities, SERVER_NAME)
+
+    @property
+    def clock_problem(self) -> str:
+        """A message about excessive clock skew; empty if there is none."""
+        if abs(self.ahead_s) <= CLOCK_SKEW_MAX_S:
+            return ""
+        side = "ahead of" if self.ahead_s > 0 else "behind"
+        return f"this machine's clock is {_format_duration(abs(self.ahead_s))} {side} the cluster's"
+
+
+async def join_with_token(
+    address: HostPort, text: str, *, node_id: str = "", node_name: str = "", cluster_id: str = ""
+) -> JoinResult:
+    """Join a cluster with a token.
+
+    Args:
+        address: The address of any scheduler.
+        text: The token.
+        node_id: This host's node id; empty when a user logs in.
+        node_name: The node's name.
+        cluster_id: The cluster that this host already belongs to, so that no other admits it; empty
+            if none.
+
+    Raises:
+        InvalidRequest: The text is not a token.
+        Unavailable: The address is unreachable.
+        FailedPrecondition: The server is not a scheduler of this cluster, the token is rejected, or
+            a node's clock is far off. Skew does not fail a user's login, whose token is spent by
+            then.
+        DrayError: The cluster refused the request.
+    """
+    token, key, clock = Token.parse(text), new_key(), SystemClock()
+    tls = token.tls(clock.unix_s())
+    if await asyncio.to_thread(probe_scheduler, address, tls) is ProbeResult.OTHERS:
+        raise FailedPrecondition(
+            f"{address} belongs to another cluster than this token",
+            hint="copy both from one line that `dray token` has printed",
+        )
+    try:
+        # Try even if the probe was rejected: a new token takes a moment to reach every scheduler.
+        async with Client([address], tls=tls, limits=_LIMITS) as client:
+            client.cluster_id = ClusterId(cluster_id) if cluster_id else None
+            reply = await client.join(
+                certificate_request(key), node_id=node_id, node_name=node_name
+            )
+    except Unavailable as error:
+        if await asyncio.to_thread(probe_scheduler, address, tls) is not ProbeResult.REFUSES:
+            raise
+        raise FailedPrecondition(
+            f"{address} does not accept this token: it has expired, was used up or was revoked",
+            hint="get a new one: `dray token` for a machine, `dray token --user NAME` for a person",
+        ) from error
+    admitted = JoinResult(reply, key_pem(key), clock.unix_s() - reply.now_unix_s)
+    if node_id and admitted.clock_problem:
+        raise FailedPrecondition(
+            admitted.clock_problem,
+            hint="set the clock (`timedatectl set-ntp true`), then run the command again",
+        )
+    return admitted
+
+
+async def wait_for_scheduler(address: HostPort, text: str, limit_s: float) -> None:
+    """Wait until a scheduler responds at an address and accepts a token.
+
+    Raises:
+        DrayError: The last failure when the timeout expired.
+    """
+    token, clock = Token.parse(text), SystemClock()
+    began_s = clock.monotonic_s()
+    while True:
+        left_s = limit_s - (clock.monotonic_s() - began_s)
+        try:
+            met = await asyncio.to_thread(probe_scheduler, address, token.tls(clock.unix_s()))
+            if met is ProbeResult.OURS or left_s <= 0:
+                return  # on timeout, `join_with_token` reports the error
+        except DrayError:
+            if left_s <= 0:
+                raise
+        await clock.sleep(_RETRY_INTERVAL_S)
+
+
+def _format_duration(seconds: float) -> str:
+    return f"{seconds / 3600:.0f} h" if seconds >= 5400 else f"{seconds / 60:.0f} min"

@@ -1,0 +1,322 @@
+"""Inspects the host for the preflight checks of `dray init` and `dray join`; changes nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import fcntl
+import importlib.metadata
+import os
+import re
+import shutil
+import socket
+import struct
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from dray.errors import DeadlineExceeded, DrayError, Unavailable
+from dray.host.core import proc
+from dray.host.core.findings import Finding, report
+from dray.host.core.host_facts import (
+    EngineFacts,
+    EngineState,
+    HostFacts,
+    InitSystem,
+    KernelFacts,
+    SetupPlan,
+)
+from dray.host.core.requirements import check_requirements
+from dray.host.layout import Layout
+from dray.host.live_restore import engine_info
+from dray.machine.admin_firewall import active_tools, listed_ports
+from dray.machine.core.firewall_rules import closed_ports
+from dray.machine.core.packages import PACKAGES
+from dray.machine.core.ranges import HostRoute
+from dray.machine.restart_settings import is_forwarding_persistent, restart_problems
+from dray.machine.tools import TOOL_PATH, run_tool
+from dray.node.network.core.table import ruleset
+from dray.ports import API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT
+
+__all__ = ["Finding", "default_address", "report", "run_preflight_checks"]
+
+ENGINE_TIMEOUT_S: Final = 5.0
+_NODE_PORTS: Final = (f"{GOSSIP_PORT}/tcp", f"{GOSSIP_PORT}/udp", f"{TUNNEL_PORT}/udp")
+_MANAGER_PORTS: Final = (f"{API_PORT}/tcp", f"{STORE_PORT}/tcp", f"{PEER_PORT}/tcp")
+_LINK_TYPES: Final = {
+    "bridges": "type bridge",
+    "veth": "type veth",
+    "VXLAN": f"type vxlan id 1 dstport {TUNNEL_PORT}",
+}
+_SIOCGIFADDR: Final = 0x8915
+_TIMEX_LONGS: Final = 64  # more than the kernel's struct timex has
+_MAXERROR_INDEX: Final = 3  # the field maxerror, in microseconds
+_UNSYNCHRONISED_US: Final = 16_000_000  # the same threshold as systemd's
+
+
+async def run_preflight_checks(
+    layout: Layout,
+    *,
+    advertise: str,
+    is_manager: bool,
+    ranges: Sequence[str],
+    docker_host: str = "unix:///var/run/docker.sock",
+    is_resumed: bool = False,
+    is_new_cluster: bool = True,
+) -> tuple[Finding, ...]:
+    """Return all problems and warnings for this host.
+
+    Args:
+        layout: The host's paths.
+        advertise: The address at which other nodes reach it; see `default_address`.
+        is_manager: Whether it will run etcd and a scheduler.
+        ranges: The cluster's container and service ranges; empty if not known yet.
+        docker_host: The Docker Engine's socket.
+        is_resumed: An earlier attempt is being resumed, so its files and daemons may exist.
+        is_new_cluster: Whether the cluster is created here, so that its ranges can still change.
+    """
+    plan = SetupPlan(
+        advertise,
+        programs=(*PACKAGES, *(("etcd",) if is_manager else ())),
+        ports=(*(_MANAGER_PORTS if is_manager else ()), *_NODE_PORTS),
+        ranges=tuple(ranges),
+        is_new_cluster=is_new_cluster,
+        is_resumed=is_resumed,
+        own_interfaces=frozenset({ruleset.BRIDGE, ruleset.TUNNEL}),
+        data=str(layout.data),
+    )
+    is_root = os.geteuid() == 0
+    engine = await _inspect_engine(docker_host) if is_root else None
+    return check_requirements(
+        await asyncio.to_thread(_inspect_host, layout, plan, engine, is_root=is_root), plan
+    )
+
+
+def default_address(root: Path = Path("/")) -> str:
+    """Return the IPv4 address of the host's outward interface; empty if that is ambiguous."""
+    device = proc.outward_device(_routes(root))
+    if device:
+        with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+            request = struct.pack("256s", device.encode()[:15])
+            response = fcntl.ioctl(probe.fileno(), _SIOCGIFADDR, request)
+            return socket.inet_ntoa(response[20:24])
+    return ""
+
+
+def _inspect_host(
+    layout: Layout, plan: SetupPlan, engine: EngineFacts | None, *, is_root: bool
+) -> HostFacts:
+    root = layout.root
+    programs = frozenset(_installed_programs((*plan.programs, "dockerd")))
+    if not (root / "lib/modules").is_dir():
+        programs |= {"modprobe"}  # this kernel has everything built in
+    holders, own_ports = _port_owners(root, plan)
+    return HostFacts(
+        is_root=is_root,
+        os_ids=_os_ids(root),
+        services=_detect_init_system(root),
+        programs=programs,
+        etcd_version=_etcd_version() if "etcd" in programs & {*plan.programs} else "",
+        missing_requirements=tuple(_lacking_modules("etcd" in plan.programs)),
+        python=sys.executable,
+        engine=engine,
+        kernel=_probe_kernel(root, programs) if is_root else KernelFacts(),
+        holders=holders,
+        own_ports=own_ports,
+        addresses=proc.local_addresses(_read_text(root / "proc/net/fib_trie")),
+        routes=_routes(root),
+        free_bytes=_free_bytes(layout.data),
+        is_clock_synchronized=_is_clock_right(),
+        has_time_service=any((root / "usr/lib/systemd/ntp-units.d").glob("*.list")),
+        closed=_firewalled_ports(plan.ports),
+        cluster_files=tuple(
+            str(file) for file in (layout.node_settings, layout.scheduler_settings) if file.exists()
+        ),
+    )
+
+
+def _read_text(file: Path) -> str:
+    """Return a file's text; empty if it is missing or unreadable."""
+    try:
+        return file.read_text(errors="replace")
+    except OSError:
+        return ""
+
+
+def _routes(root: Path) -> tuple[HostRoute, ...]:
+    return proc.routes(_read_text(root / "proc/net/route"))
+
+
+def _os_ids(root: Path) -> tuple[str, ...]:
+    text = _read_text(root / "etc/os-release") or _read_text(root / "usr/lib/os-release")
+    fields = dict(re.findall(r"""^(ID|ID_LIKE)=["']?([^"'\n]*)""", text, re.MULTILINE))
+    return (*fields.get("ID", "").split(), *fields.get("ID_LIKE", "").split())
+
+
+def _detect_init_system(root: Path) -> InitSystem:
+    if (root / "run/systemd/system").is_dir():
+        return InitSystem.SYSTEMD
+    return InitSystem.OPENRC if (root / "run/openrc").is_dir() else InitSystem.OTHER
+
+
+def _installed_programs(programs: Iterable[str]) -> Iterator[str]:
+    for program in programs:
+        path = shutil.which(program, path=TOOL_PATH)
+        # BusyBox's `ip` prints no JSON, which the node reads.
+        if path and (program == "modprobe" or Path(path).resolve().name != "busybox"):
+            yield program
+
+
+def _etcd_version() -> str:
+    with contextlib.suppress(DrayError):
+        if matched := re.search(r"etcd Version: (\S+)", run_tool("etcd", "--version")):
+            return matched[1]
+    return ""
+
+
+def _lacking_modules(is_manager: bool) -> Iterator[str]:
+    """Yield the requirements of the daemons that this Python does not have."""
+    extras = "node|scheduler" if is_manager else "node"
+    try:
+        required = importlib.metadata.requires("dray") or []
+    except importlib.metadata.PackageNotFoundError:  # a checkout that was not installed
+        return
+    for text in dict.fromkeys(
+        requirement.partition(";")[0].strip()
+        for requirement in required
+        if re.search(rf"""extra == ["']({extras})["']""", requirement)
+    ):
+        try:
+            importlib.metadata.distribution(re.split(r"[^\w.-]", text)[0])
+        except importlib.metadata.PackageNotFoundError:
+            yield text
+
+
+async def _inspect_engine(docker_host: str) -> EngineFacts:
+    """Query the Docker Engine's state and `/info`."""
+    path = Path(docker_host.removeprefix("unix://"))
+    try:
+        async with asyncio.timeout(ENGINE_TIMEOUT_S):
+            info = await engine_info(docker_host, ENGINE_TIMEOUT_S)
+    except (TimeoutError, DeadlineExceeded):
+        problem = f"the Docker Engine does not answer within {ENGINE_TIMEOUT_S:g} s"
+        return EngineFacts(EngineState.SILENT, problem)
+    except Unavailable as error:
+        return EngineFacts(EngineState.AWAY, error.message)
+    except DrayError as error:
+        return EngineFacts(EngineState.UNFIT, str(error))
+    except (LookupError, TypeError, ValueError):
+        return EngineFacts(EngineState.UNFIT, f"what answers on {path} is not a Docker Engine")
+    keeps = await asyncio.to_thread(is_forwarding_persistent)
+    # `live_restore` switches that on, and says so if it cannot.
+    restart_risks = restart_problems({**info, "LiveRestoreEnabled": True}, keeps_forwarding=keeps)
+    return EngineFacts(EngineState.ANSWERS, info=info, later=tuple(restart_risks))
+
+
+def _probe_kernel(root: Path, programs: frozenset[str]) -> KernelFacts:
+    """Test the kernel features that the node needs, each in a temporary network namespace."""
+    release = os.uname().release
+    modules = root / "lib/modules"
+    is_replaced = modules.is_dir() and not (modules / release).exists()
+    if refusal := _try_in_namespace("true"):
+        return KernelFacts(release, refusal=refusal)
+    missing = []
+    if "ip" in programs:
+        for what, kind in _LINK_TYPES.items():
+            if problem := _try_in_namespace("ip", "link", "add", "try", *kind.split()):
+                missing.append(f"{what} ({problem})")
+    if "nft" in programs and (
+        problem := _try_in_namespace("nft", "-f", "-", text=_sample_nft_rules())
+    ):
+        missing.append(f"what dray's nftables rules use ({problem})")
+    if "iptables" in programs and (problem := _try_in_namespace("iptables", "-S")):
+        missing.append(f"iptables' tables ({problem})")
+    if not (root / "proc/sys/net/bridge/bridge-nf-call-iptables").exists():
+        try:
+            run_tool("modprobe", "-D", "br_netfilter")  # a dry run
+        except DrayError:
+            missing.append("the module br_netfilter")
+    return KernelFacts(release, tuple(missing), is_replaced=is_replaced)
+
+
+def _try_in_namespace(*argv: str, text: str = "") -> str:
+    """Run a command in a new network namespace; return its error, or "" on success."""
+    command = ("unshare", "--net", *argv)
+    try:
+        run_tool(*command, text=text)
+    except DrayError as error:
+        return error.message.removeprefix(f"{' '.join(command)}: ")
+    return ""
+
+
+def _sample_nft_rules() -> str:
+    """Return nftables rules with every expression that the node uses."""
+    lines = ruleset.skeleton(ruleset.Layout("10.192.0.0/23", "10.192.0.0/11", "10.224.0.0/16"))
+    for position in range(2):
+        lines += ruleset.place_structure("vip", position)
+    for is_sticky in (False, True):
+        lines += ruleset.pick_structure("vip", 2, is_sticky=is_sticky)
+    return "\n".join(lines) + "\n"
+
+
+def _port_owners(root: Path, plan: SetupPlan) -> tuple[dict[str, str], frozenset[str]]:
+    """Return the owner of each needed port that is in use, and the ports that dray holds."""
+    taken = {
+        bound.inode: bound.port
+        for protocol in ("tcp", "udp")
+        for version in ("", "6")
+        for bound in proc.bound_ports(_read_text(root / f"proc/net/{protocol}{version}"), protocol)
+        if bound.port in plan.ports
+    }
+    if any((root / "sys/class/net" / name).exists() for name in plan.own_interfaces):
+        # The kernel owns the tunnel's port, and the node adopts an existing tunnel.
+        taken = {inode: port for inode, port in taken.items() if port != f"{TUNNEL_PORT}/udp"}
+    holders, own_ports = dict.fromkeys(taken.values(), ""), set()
+    if taken:
+        for process, inode in _socket_owners(root, taken):
+            argv = _read_text(process / "cmdline").split("\0")[:-1]
+            name = proc.program_name(argv) or _read_text(process / "comm").strip()
+            holders[taken[inode]] = f"{name} (process {process.name})"
+            if name.startswith("dray"):
+                own_ports.add(taken[inode])
+    return holders, frozenset(own_ports)
+
+
+def _socket_owners(root: Path, inodes: Mapping[int, str]) -> Iterator[tuple[Path, int]]:
+    """Yield each process that holds one of these sockets, with the socket's inode."""
+    links = {f"socket:[{inode}]": inode for inode in inodes}
+    for process in (root / "proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # it exited, or access is denied
+            for descriptor in (process / "fd").iterdir():
+                with contextlib.suppress(OSError):
+                    if (inode := links.get(os.readlink(descriptor))) is not None:
+                        yield process, inode
+
+
+def _free_bytes(directory: Path) -> int | None:
+    """Return the free space on the file system that holds, or will hold, a directory."""
+    for candidate in (directory, *directory.parents):
+        with contextlib.suppress(OSError):
+            return shutil.disk_usage(candidate).free
+    return None
+
+
+def _is_clock_right() -> bool | None:
+    """Return whether the kernel considers its clock synchronized; None if unknown."""
+    state = (ctypes.c_long * _TIMEX_LONGS)()  # all zeros: read only
+    try:
+        result = ctypes.CDLL(None).adjtimex(state)
+    except (OSError, AttributeError):
+        return None
+    return None if result < 0 else state[_MAXERROR_INDEX] < _UNSYNCHRONISED_US
+
+
+def _firewalled_ports(ports: Sequence[str]) -> dict[str, tuple[str, ...]]:
+    """Return, for each active firewall tool, the ports that it does not open."""
+    closed = {}
+    for tool in active_tools():
+        with contextlib.suppress(DrayError):
+            closed[tool] = closed_ports(ports, tool, listed_ports(tool))
+    return closed

@@ -1,0 +1,90 @@
+"""Keeps commands on a cloned host (a copy of a node's disk) from acting as the original node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from dray.addresses import HostPort
+from dray.errors import FailedPrecondition
+from dray.host.layout import Layout
+from dray.host.settings_files import unit_variables
+from dray.node import clones
+from dray.node.agent.disk.data_directory import Disk
+from dray.node.agent.session import identity_check
+
+if TYPE_CHECKING:
+    from dray.node.cleanup import Former
+
+__all__ = ["find_original", "refuse_if_clone", "take_over"]
+
+
+async def find_original(layout: Layout) -> str:
+    """Return the address of the node that this host was cloned from; empty if not a clone."""
+    node, host = await asyncio.to_thread(_read, layout)
+    if node is None or host is None:
+        return ""
+    return host.original or await _ask_leader(node, ())
+
+
+async def refuse_if_clone(layout: Layout) -> None:
+    """Refuse to continue if this host is a clone.
+
+    Raises:
+        FailedPrecondition: It is one.
+    """
+    if original := await find_original(layout):
+        node, _ = await asyncio.to_thread(_read, layout)
+        assert node is not None
+        raise FailedPrecondition(clones.copy_problem(node.name, original), hint=clones.COPY_HINT)
+
+
+async def take_over(layout: Layout, managers: Sequence[HostPort]) -> None:
+    """Let this host run as its node, also if it is a copy, unless the original still runs.
+
+    Raises:
+        FailedPrecondition: The original runs.
+    """
+    node, host = await asyncio.to_thread(_read, layout)
+    if node is None or host is None:
+        return
+    if original := await _ask_leader(node, managers):
+        raise FailedPrecondition(
+            f"this host is a copy of node {node.name}, which still runs at {original}",
+            hint="to make it a node of its own: `dray leave`, then `dray join`",
+        )
+    if host.original:  # without a boot id, the daemon checks again
+        await asyncio.to_thread(
+            clones.write_host, node.data, replace(host, boot_id="", original="")
+        )
+
+
+def _read(layout: Layout) -> tuple[Former | None, clones.Host | None]:
+    """Return the node's files, and its host record unless the daemon has admitted this boot."""
+    variables = unit_variables(layout.settings / "node.env")
+    if not layout.node_settings.is_file() and "DRAY_NODE_SCHEDULER" not in variables:
+        return None, None
+    from dray.node import cleanup  # needs the `node` extra, which the preflight checks ask for
+
+    node = cleanup.find(variables, layout.node_settings)
+    host = clones.read_host(node.data) if node.node_id else None
+    is_admitted = host is not None and not host.original and host.boot_id == _boot_id(node)
+    return node, None if is_admitted else host
+
+
+def _boot_id(node: Former) -> str:
+    return Disk(node.data).boot_id()
+
+
+async def _ask_leader(node: Former, managers: Sequence[HostPort]) -> str:
+    original = await identity_check.ask_for_original(
+        tuple(dict.fromkeys((*managers, *node.schedulers))),
+        None if node.tls is None else await asyncio.to_thread(node.tls.read),
+        insecure=node.is_insecure,
+        cluster_id=node.cluster_id,
+        node_id=node.node_id,
+        boot_id=await asyncio.to_thread(_boot_id, node),
+    )
+    return str(original or "")

@@ -1,0 +1,112 @@
+"""Reads this host's membership in an external-etcd cluster, for migrating it with `dray secure`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from dray.addresses import HostPort
+from dray.errors import FailedPrecondition
+from dray.host.layout import Layout
+from dray.host.settings_files import unit_variables
+from dray.node.agent.disk.data_directory import Disk
+
+if TYPE_CHECKING:
+    from dray.scheduler.settings import SchedulerSettings
+
+__all__ = ["LegacyNode", "check_can_migrate", "read_legacy_node", "read_legacy_scheduler"]
+
+
+@dataclass(frozen=True, slots=True)
+class LegacyNode:
+    """This host's node in a cluster with an external etcd.
+
+    Attributes:
+        name: The node's name.
+        address: Its advertise address.
+        docker_host: Its Docker Engine's socket.
+        schedulers: The schedulers that it knows.
+        data: The node's data directory.
+    """
+
+    name: str
+    address: str
+    docker_host: str
+    schedulers: tuple[HostPort, ...]
+    data: Path
+
+
+def read_legacy_node(layout: Layout) -> LegacyNode | None:
+    """Return this host's node; None: it has none, or the cluster issued its certificate.
+
+    Raises:
+        DrayError: A setting is wrong, or a file cannot be read.
+    """
+    variables = unit_variables(layout.settings / "node.env")
+    if not any(name.startswith("DRAY_NODE_SCHEDULER") for name in variables) and not (
+        layout.node_settings.is_file()
+    ):
+        return None
+    from dray.node.settings import NodeSettings
+
+    settings = NodeSettings.load([], variables, default_file=layout.node_settings)
+    files = settings.tls_files
+    unfinished = layout.settings / "unfinished"  # as `Steps.begin` writes it
+    is_interrupted = unfinished.is_file() and unfinished.read_text() == "dray secure\n"
+    if files is not None and files.cert == layout.identity.cert and not is_interrupted:
+        return None
+    disk = Disk(settings.data_dir)
+    config = disk.read_config()
+    if config is None:  # it never joined anything
+        return None
+    return LegacyNode(
+        config.record.name,
+        settings.advertise,
+        settings.docker_host,
+        tuple(dict.fromkeys((*settings.scheduler, *config.schedulers))),
+        settings.data_dir,
+    )
+
+
+def read_legacy_scheduler(layout: Layout) -> SchedulerSettings:
+    """Return the settings of this host's scheduler (`SchedulerSettings`).
+
+    Raises:
+        FailedPrecondition: It has none.
+        DrayError: A setting is wrong.
+    """
+    variables = unit_variables(layout.settings / "scheduler.env")
+    if not variables and not layout.scheduler_settings.is_file():
+        raise FailedPrecondition(
+            "there is no scheduler on this machine", hint="run it on one that has a scheduler"
+        )
+    from dray.scheduler.settings import SchedulerSettings
+
+    return SchedulerSettings.load([], variables, default_file=layout.scheduler_settings)
+
+
+def check_can_migrate(former: LegacyNode, layout: Layout, host: HostPort | None = None) -> None:
+    """Refuse a host whose node cannot migrate to the cluster with certificates.
+
+    Args:
+        former: Its node.
+        layout: The host's paths.
+        host: Scheduler of the cluster that it is to join.
+
+    Raises:
+        FailedPrecondition: The message says why.
+    """
+    if host is not None and host.host not in {scheduler.host for scheduler in former.schedulers}:
+        raise FailedPrecondition(
+            f"this machine belongs to a cluster, and {host.host} is not one of its schedulers",
+            hint=(
+                "use the address by which this machine knows the scheduler, or leave the "
+                "cluster first: dray leave"
+            ),
+        )
+    if former.data != layout.node_data:
+        raise FailedPrecondition(
+            f"the node's files are in {former.data}",
+            hint=f"stop it, move them to {layout.node_data}, and start it there first",
+        )

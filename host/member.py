@@ -1,0 +1,59 @@
+"""Reads this host's name, address and cluster id, if it has a cluster-issued certificate."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+
+from dray.host.layout import Layout
+from dray.host.settings_files import unit_variables
+from dray.host.store.members import has_etcd_data
+from dray.host.store.settings import read_member_identity
+from dray.node.agent.disk.data_directory import Disk
+
+__all__ = ["Membership", "read_membership"]
+
+
+@dataclass(frozen=True, slots=True)
+class Membership:
+    """This host's identity in its cluster; unknown fields are empty.
+
+    Attributes:
+        name: The node's name.
+        address: Its advertise address.
+        docker_host: Its Docker Engine's socket.
+        cluster_id: The cluster's id.
+    """
+
+    name: str = ""
+    address: str = ""
+    docker_host: str = ""
+    cluster_id: str = ""
+
+
+def read_membership(layout: Layout) -> Membership:
+    """Return the local node's identity, or else that of the local etcd, as after a restore.
+
+    Nothing is known if `dray init` or `dray join` has not finished, or the caller is not root.
+
+    Raises:
+        DrayError: A setting is wrong, or a file cannot be read.
+    """
+    if os.geteuid() != 0:
+        return Membership()
+    is_finished = not (layout.settings / "unfinished").exists()  # as `Steps.begin` writes it
+    if is_finished and layout.node_settings.is_file():
+        from dray.node.settings import NodeSettings
+
+        settings = NodeSettings.load(
+            [], unit_variables(layout.settings / "node.env"), default_file=layout.node_settings
+        )
+        files = settings.tls_files
+        disk = Disk(settings.data_dir)
+        is_ours = files is not None and files.cert == layout.identity.cert
+        if is_ours and (config := disk.read_config()) is not None:
+            record = config.record
+            return Membership(
+                record.name, settings.advertise, settings.docker_host, record.cluster_id
+            )
+    return Membership(*read_member_identity(layout)) if has_etcd_data(layout) else Membership()

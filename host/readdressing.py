@@ -1,0 +1,232 @@
+"""Changes this host's address in its cluster, or recovers quorum, without stopping containers.
+
+`Readdressing.run` implements `dray readdress`, and `recover_quorum` implements `dray
+recover-quorum`. The node keeps its identity. Every step is idempotent, so the command can be
+retried after any failure.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from dray.access.tls_probe import ProbeResult, probe_scheduler
+from dray.addresses import HostPort
+from dray.client import Client, ClientLimits
+from dray.errors import DrayError, FailedPrecondition
+from dray.host.clone_guard import take_over
+from dray.host.core.proc import local_addresses
+from dray.host.layout import Layout
+from dray.host.settings_files import unit_variables
+from dray.host.steps import HostOptions, SetupSteps
+from dray.host.store.address import readdress_etcd
+from dray.host.store.settings import read_member_identity
+from dray.host.supervision.services import Services
+from dray.model import NodeCondition
+from dray.node.agent.disk.data_directory import Disk
+from dray.ports import API_PORT
+from dray.tls import Tls
+
+__all__ = ["ReaddressResult", "Readdressing"]
+
+_LIMITS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
+
+
+@dataclass(frozen=True, slots=True)
+class ReaddressResult:
+    """The result of changing a host's address.
+
+    Attributes:
+        name: The node's name.
+        address: Its new advertise address.
+        cluster_id: The cluster's id.
+        schedulers: The schedulers that respond, its own first.
+    """
+
+    name: str
+    address: str
+    cluster_id: str
+    schedulers: tuple[HostPort, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class _LocalNode:
+    """This host's node, as read from its files."""
+
+    node_id: str
+    cluster_id: str
+    place: HostOptions
+    schedulers: tuple[HostPort, ...]
+    ranges: tuple[str, str]
+
+
+class Readdressing:
+    """Runs `dray readdress` and `dray recover-quorum` on one host."""
+
+    def __init__(
+        self,
+        layout: Layout,
+        services: Services,
+        say: Callable[[str], None],
+        confirms: Callable[[str], bool],
+    ) -> None:
+        """Prepare without changing anything.
+
+        Args:
+            layout: The host's paths.
+            services: Controls its daemons.
+            say: Prints progress and warnings.
+            confirms: Asks the user whether to continue without the managers that it is given.
+        """
+        self._layout = layout
+        self._confirm = confirms
+        self._steps = SetupSteps(layout, services, say)
+        self._steps.takes_over = True
+
+    async def run(self, host: HostPort | None, address: str, *, is_alone: bool) -> ReaddressResult:
+        """Switch to the new address, and wait until the node is ready there.
+
+        Args:
+            host: The current address of a manager; None to try the known ones.
+            address: This host's IP address; empty for that of its default route.
+            is_alone: On a manager, continue without the others if none of them runs.
+
+        Raises:
+            FailedPrecondition: The host is in no cluster, no manager responds, or a preflight check
+                fails.
+            DrayError: A step failed; the command can be retried.
+        """
+        steps, layout = self._steps, self._layout
+        local = await asyncio.to_thread(self._read_local_node, address)
+        address = await steps.address(local.place)
+        is_manager = await asyncio.to_thread(layout.store_settings.exists)
+        if is_alone and not is_manager:
+            raise FailedPrecondition("this machine is not a manager: leave out --alone")
+        await steps.check(
+            local.place, address, is_manager=is_manager, ranges=local.ranges, is_new=False
+        )
+        tls = await asyncio.to_thread(layout.identity.read)
+        managers = await self._find_managers(local, host, tls)
+        await take_over(layout, managers)
+        schedulers = (HostPort(address, API_PORT), *managers) if is_manager else managers
+        known = [str(scheduler) for scheduler in schedulers]
+        if managers and not is_alone:  # first, or the node's tasks would be rescheduled
+            await steps.start_node("readdress", local.place, address, known)
+        if is_manager:
+            hosts = [manager.host for manager in managers]
+            await readdress_etcd(steps, address, hosts, is_alone=is_alone, confirms=self._confirm)
+            await steps.start_scheduler("readdress", address, tls)
+        elif not managers:
+            raise FailedPrecondition(
+                f"no manager answers at its old address: {', '.join(map(str, local.schedulers))}",
+                hint="give the current address of one: dray readdress ADDRESS",
+            )
+        await steps.start_node("readdress", local.place, address, known)
+
+        async def is_ready() -> bool:
+            async with Client(schedulers, tls=tls, limits=_LIMITS) as client:
+                node = (await client.get_node(local.node_id)).node
+            info = None if node is None else node.info
+            if node is None or info is None or info.advertise_address != address:
+                return False
+            return node.condition is NodeCondition.READY
+
+        await steps.until("node", is_ready)
+        return ReaddressResult(local.place.name, address, local.cluster_id, schedulers)
+
+    async def recover_quorum(self) -> ReaddressResult:
+        """Continue as the only manager, at the same address.
+
+        Raises:
+            FailedPrecondition: This host is no manager, or others still run.
+            DrayError: A step failed; the command can be repeated.
+        """
+        _, address = await asyncio.to_thread(read_member_identity, self._layout)
+        if not address:
+            raise FailedPrecondition(
+                "this host is not a manager with a managed etcd",
+                hint="run it on a manager that is left; if there is none: `dray restore FILE`",
+            )
+        if not await asyncio.to_thread(_is_here, address):
+            raise FailedPrecondition(
+                f"this manager no longer has its address {address}", hint="dray readdress --alone"
+            )
+        return await self.run(None, address, is_alone=True)
+
+    def _read_local_node(self, address: str) -> _LocalNode:
+        """Read the local node's identity and settings."""
+        layout = self._layout
+        if not layout.node_settings.is_file():
+            raise FailedPrecondition("this machine is not in a cluster", hint="dray join")
+        from dray.node.settings import NodeSettings
+
+        settings = NodeSettings.load(
+            [], unit_variables(layout.settings / "node.env"), default_file=layout.node_settings
+        )
+        files = settings.tls_files
+        if files is None or files.cert != layout.identity.cert:
+            raise FailedPrecondition(
+                "this cluster was not created by `dray init`; its settings are managed by you",
+                hint=f"change the addresses in {layout.settings}, and restart the daemons",
+            )
+        config = Disk(settings.data_dir).read_config()
+        if config is None:
+            raise FailedPrecondition(
+                "this machine has not joined its cluster yet", hint="dray join"
+            )
+        cluster = config.cluster
+        return _LocalNode(
+            config.record.node_id,
+            config.record.cluster_id,
+            HostOptions(settings.name, address, settings.docker_host),
+            tuple(dict.fromkeys((*settings.scheduler, *config.schedulers))),
+            (cluster.range_cidr, cluster.vip_range_cidr),
+        )
+
+    async def _find_managers(
+        self, local: _LocalNode, host: HostPort | None, tls: Tls
+    ) -> tuple[HostPort, ...]:
+        """Return the other managers that respond."""
+        if host is None:
+            others = [address for address in local.schedulers if not _is_here(address.host)]
+            answers = await asyncio.gather(
+                *(_is_cluster_scheduler(address, tls) for address in others)
+            )
+            return tuple(
+                address for address, is_ours in zip(others, answers, strict=True) if is_ours
+            )
+        if _is_here(host.host):
+            raise FailedPrecondition(
+                f"{host.host} is this machine: give the address of another manager"
+            )
+        match await asyncio.to_thread(probe_scheduler, host, tls):
+            case ProbeResult.OTHERS:
+                raise FailedPrecondition(f"{host} belongs to another cluster than this machine")
+            case ProbeResult.REFUSES:
+                raise FailedPrecondition(
+                    f"{host} does not accept this machine's certificate: it has expired, or the "
+                    "machine was removed",
+                    hint=f"`dray join {host.host}`, with a token, gets a new one",
+                )
+            case ProbeResult.OURS:
+                return (host,)
+
+
+async def _is_cluster_scheduler(address: HostPort, tls: Tls) -> bool:
+    try:
+        return await asyncio.to_thread(probe_scheduler, address, tls) is ProbeResult.OURS
+    except DrayError:
+        return False
+
+
+def _is_here(host: str) -> bool:
+    """Return whether an address is local. A test bind proves nothing with `ip_nonlocal_bind`."""
+    try:
+        address = socket.gethostbyname(host)
+    except OSError:
+        return False
+    return address in local_addresses(Path("/proc/net/fib_trie").read_text())

@@ -1,0 +1,110 @@
+"""Writes the daemons' settings files, preserving settings that an administrator has added."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from dray.atomic_files import write_file
+from dray.errors import FailedPrecondition
+from dray.host.layout import Layout
+from dray.toml_text import decode_toml, parse_toml
+
+__all__ = ["drop_variables", "unit_variables", "write_settings"]
+
+_HEADER: Final = "# Written by `dray {verb}`; `dray {program} run --help` explains the settings.\n"
+# Settings of external-etcd clusters that a cluster created by `dray init` must not have.
+_LEGACY_SETTINGS: Final = {
+    "node": frozenset({"insecure"}),
+    "scheduler": frozenset(
+        {"insecure", "tls_cert", "tls_key", "tls_ca", "etcd_user", "etcd_password"}
+    ),
+}
+
+
+def write_settings(layout: Layout, program: str, verb: str, settings: Mapping[str, Any]) -> bool:
+    """Write a daemon's settings file; return whether a running daemon needs a restart.
+
+    Args:
+        layout: The host's paths.
+        program: "node" or "scheduler".
+        verb: The command that writes them.
+        settings: Those that it sets; others that are in the file stay.
+
+    Raises:
+        FailedPrecondition: The file that is there is no TOML.
+        DrayError: The disk is full or broken.
+    """
+    file = layout.settings / f"{program}.toml"
+    old, values = _read_toml(file)
+    kept = {
+        name: _to_writable(value)
+        for name, value in values.items()
+        if name not in settings and name not in _LEGACY_SETTINGS[program]
+    }
+    # Strings and lists have the same syntax in TOML and JSON.
+    lines = [f"{name} = {json.dumps(value)}\n" for name, value in {**settings, **kept}.items()]
+    text = _HEADER.format(verb=verb, program=program) + "".join(lines)
+    write_file(file, text.encode(), 0o644)
+    return old not in ("", text)
+
+
+def drop_variables(layout: Layout, program: str, settings: Iterable[str]) -> bool:
+    """Remove variables of a daemon's unit that would override settings; return whether any did.
+
+    Args:
+        layout: The host's paths.
+        program: "node" or "scheduler".
+        settings: Names of the settings.
+
+    Raises:
+        DrayError: The disk is full or broken.
+    """
+    file = layout.settings / f"{program}.env"
+    names = {f"DRAY_{program}_{name}".upper() for name in {*settings, *_LEGACY_SETTINGS[program]}}
+    lines = _read_text(file).splitlines(keepends=True)
+    kept = [line for line in lines if line.partition("=")[0].strip() not in names]
+    if len(kept) == len(lines):
+        return False
+    if any(line.strip() for line in kept):
+        write_file(file, "".join(kept).encode(), file.stat().st_mode & 0o777)
+    else:
+        file.unlink()
+    return True
+
+
+def unit_variables(file: Path) -> dict[str, str]:
+    """Return the variables of a unit's `EnvironmentFile`; none without one."""
+    pairs = (line.strip().partition("=") for line in _read_text(file).splitlines())
+    return {
+        name.strip(): value.strip().strip("\"'")
+        for name, _, value in pairs
+        if value and name[0] not in "#;"
+    }
+
+
+def _read_text(file: Path) -> str:
+    try:
+        return file.read_text(errors="replace")
+    except FileNotFoundError:
+        return ""
+
+
+def _read_toml(file: Path) -> tuple[str, dict[str, Any]]:
+    """Return the text and the values of a settings file; nothing without one."""
+    try:
+        content = file.read_bytes()
+        return decode_toml(content), parse_toml(content)
+    except FileNotFoundError:
+        return "", {}
+    except ValueError as error:
+        raise FailedPrecondition(f"{file} is not TOML: {error}", hint="correct it first") from error
+
+
+def _to_writable(value: Any) -> Any:
+    """Return a value in a form that JSON and TOML share; a table of labels becomes a list."""
+    if isinstance(value, dict):
+        return [f"{name}={text}" for name, text in value.items()]
+    return value

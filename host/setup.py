@@ -1,0 +1,377 @@
+"""Bootstraps a cluster on this host, joins one, or migrates one to cluster-issued certificates.
+
+`Setup.init`, `join` and `secure` implement `dray init`, `dray join` and `dray secure`. Nothing is
+changed until the preflight checks pass. Every step is idempotent, so after a failure the same
+command resumes. A marker file exists until the setup is complete.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from dray.access.authority import Authority, PublicKey, compressed_point, signer_id
+from dray.access.ca_rotation import CaBundle
+from dray.access.identity import Identity, IdentityKind
+from dray.access.token import Token
+from dray.addresses import HostPort
+from dray.atomic_files import write_file
+from dray.client import Client
+from dray.client.joining import JoinResult, join_with_token
+from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, Unavailable
+from dray.host.layout import Layout
+from dray.host.legacy_membership import LegacyNode, check_can_migrate, read_legacy_scheduler
+from dray.host.member import read_membership
+from dray.host.steps import HostOptions, SetupSteps
+from dray.host.store.certificate import issue_store_certificate, write_store_authority
+from dray.host.store.members import (
+    has_etcd_data,
+    is_member,
+    join_store,
+    promote_member,
+    set_etcd_data_aside,
+)
+from dray.host.store.settings import read_member_identity, store_settings
+from dray.host.supervision.services import Services
+from dray.model import NodeCondition
+from dray.ports import API_PORT
+from dray.tls import Tls
+from dray.views import ManagerKeys, TokenKind
+
+if TYPE_CHECKING:
+    from dray.scheduler.bootstrap import BootstrappedCluster
+
+__all__ = ["ADMIN", "CreatedCluster", "HostOptions", "JoinedNode", "Setup"]
+
+REJOIN_TIMEOUT_S: Final = 180.0
+ADMIN: Final = "admin"  # the first user; `dray user` creates others
+
+
+@dataclass(frozen=True, slots=True)
+class CreatedCluster:
+    """A cluster that was just created or secured.
+
+    Attributes:
+        cluster_id: Its id.
+        address: This host's advertise address.
+        admin: The first user's credentials.
+        authority: The public key of its CA.
+    """
+
+    cluster_id: str
+    address: str
+    admin: Tls
+    authority: PublicKey
+
+
+@dataclass(frozen=True, slots=True)
+class JoinedNode:
+    """The result of joining a cluster.
+
+    Attributes:
+        name: The node's name.
+        is_manager: It also runs a scheduler and etcd.
+        is_renewed: It was a member already, and only got a new certificate.
+    """
+
+    name: str
+    is_manager: bool = False
+    is_renewed: bool = False
+
+
+class Setup:
+    """Runs `dray init`, `dray join` and `dray secure` on one host."""
+
+    def __init__(self, layout: Layout, services: Services, say: Callable[[str], None]) -> None:
+        """Prepare without changing anything; `say` prints progress and warnings."""
+        self._steps = SetupSteps(layout, services, say)
+        self._layout = layout
+
+    async def init(
+        self, place: HostOptions, ranges: tuple[str | None, str | None, int | None]
+    ) -> CreatedCluster:
+        """Create a cluster with this host as its first manager.
+
+        Args:
+            place: This host's name, address and engine.
+            ranges: The container range, the service range and the prefix length of a node's subnet;
+                None for each default.
+
+        Raises:
+            FailedPrecondition: Preflight checks failed; the message lists all problems.
+            DrayError: A step failed; the command can be retried.
+        """
+        from dray.scheduler import bootstrap, init
+
+        steps = self._steps
+        wanted = init.ranges_of(*ranges)
+        address = await steps.address(place)
+        own_ranges = (wanted.range_cidr, wanted.vip_range_cidr)
+        await steps.check(place, address, is_manager=True, ranges=own_ranges)
+        await steps.begin("init", place)
+        store_authority = await asyncio.to_thread(steps.make_keys, address)
+        store = await steps.start_first_store(place, address)
+        founded = await bootstrap.found(
+            store,
+            await asyncio.to_thread(self._layout.store_identity.read),
+            secrets_key=await asyncio.to_thread(self._layout.secrets_key.read_bytes),
+            store_authority=store_authority,
+            admin=ADMIN,
+            ranges=wanted,
+            now_unix_s=steps.clock.unix_s(),
+        )
+        return await self._start("init", place, address, founded)
+
+    async def secure(self, former: LegacyNode, place: HostOptions) -> CreatedCluster:
+        """Migrate an external-etcd cluster to managed etcd and mTLS, with this host as manager.
+
+        Containers keep running. The other nodes rejoin.
+
+        Args:
+            former: This host's node in that cluster.
+            place: This host's name, address and engine.
+
+        Raises:
+            FailedPrecondition: Preflight checks failed, or a scheduler does not stop.
+            DrayError: A step failed. The cluster is unchanged, or the command can be retried.
+        """
+        from dray.scheduler import etcd_migration as migration
+
+        steps = self._steps
+        steps.takes_over = True
+        check_can_migrate(former, self._layout)
+        scheduler = await asyncio.to_thread(read_legacy_scheduler, self._layout)
+        address = await steps.address(place)
+        await steps.check(place, address, is_manager=True, ranges=())
+        await steps.begin("secure", place)
+        store_authority = await asyncio.to_thread(steps.make_keys, address)
+        store = await steps.start_first_store(place, address)
+        target = migration.Target(
+            store,
+            await asyncio.to_thread(self._layout.store_identity.read),
+            HostPort(address, API_PORT),
+            await asyncio.to_thread(self._layout.secrets_key.read_bytes),
+            store_authority,
+            ADMIN,
+        )
+        steps.say("schedulers stop for a moment; containers, restarts and DNS are not affected")
+        founded = await migration.move(scheduler, target)
+        return await self._start("secure", place, address, founded)
+
+    async def wait_for_rejoined_nodes(self, made: CreatedCluster) -> tuple[str, ...]:
+        """Wait until all nodes have rejoined; return the names of those missing at timeout."""
+        clock = self._steps.clock
+        began_s, ready_count = clock.monotonic_s(), 0
+        async with Client([HostPort(made.address, API_PORT)], tls=made.admin) as client:
+            while True:
+                with contextlib.suppress(Unavailable, DeadlineExceeded):  # etcd is adding a member
+                    nodes = (await client.list_nodes()).nodes
+                    missing = [node for node in nodes if node.condition is not NodeCondition.READY]
+                    if len(nodes) - len(missing) != ready_count:
+                        ready_count = len(nodes) - len(missing)
+                        self._steps.say(f"{ready_count} of {len(nodes)} machines have certificates")
+                    if not missing or clock.monotonic_s() - began_s > REJOIN_TIMEOUT_S:
+                        return tuple(sorted(node.record.name for node in missing))
+                await clock.sleep(1.0)
+
+    async def _start(
+        self, verb: str, place: HostOptions, address: str, founded: BootstrappedCluster
+    ) -> CreatedCluster:
+        """Start the scheduler and the node of a cluster's first manager."""
+        authority: Authority = founded.authority
+        admin = self._steps.issued(authority, Identity(IdentityKind.USER, ADMIN))
+        await self._steps.start_scheduler(verb, address, admin)
+        await self._steps.start_first_node(verb, place, address, authority, admin)
+        await self._steps.end()
+        return CreatedCluster(
+            founded.cluster.cluster_id, address, admin, authority.key.public_key()
+        )
+
+    async def tokens(self, made: CreatedCluster) -> tuple[str, str]:
+        """Create a worker token and a manager token, each valid for a day."""
+        host = HostPort(made.address, API_PORT)
+        tokens = []
+        async with Client([host], tls=made.admin) as client:
+            for kind in (TokenKind.WORKER, TokenKind.MANAGER):
+                token = Token.new(made.authority)
+                token_ca = token.own_authority(self._steps.clock.unix_s())
+                await client.create_token(token_ca.pem, kind)
+                tokens.append(token.text)
+        worker, manager = tokens
+        return worker, manager
+
+    async def join(
+        self,
+        host: HostPort,
+        text: str,
+        place: HostOptions,
+        *,
+        is_manager: bool,
+        former: LegacyNode | None = None,
+    ) -> JoinedNode:
+        """Join this host to a cluster, or promote it from worker to manager.
+
+        Args:
+            host: Any scheduler of the cluster.
+            text: The token.
+            place: This host's name, address and engine.
+            is_manager: Whether to join as a manager.
+            former: This host's node in the same cluster before `dray secure`.
+
+        Raises:
+            FailedPrecondition: Preflight checks failed, or the token is rejected.
+            DrayError: A step failed; the command can be retried.
+        """
+        steps = self._steps
+        token = Token.parse(text)
+        if former is not None:
+            check_can_migrate(former, self._layout, host)
+        is_known = await asyncio.to_thread(self._is_member_of, token)
+        own_cluster_id = ""
+        if former is None and not is_known:  # the CA may have been rotated while it was off
+            own_cluster_id = (await asyncio.to_thread(read_membership, self._layout)).cluster_id
+        is_in_cluster = is_known or bool(own_cluster_id)
+        has_scheduler = await asyncio.to_thread(self._layout.scheduler_settings.exists)
+        is_promoted = is_in_cluster and is_manager and not has_scheduler
+        admitted, is_rejoining = None, False
+        if is_in_cluster and not is_promoted:
+            admitted = await self._redeem_token(host, text, place, own_cluster_id)
+            is_rejoining = is_manager and await self._is_forgotten(place, admitted)
+            if not is_rejoining:
+                await asyncio.to_thread(steps.write_identity, admitted.tls)
+                await steps.services.restart("node")
+                return JoinedNode(admitted.reply.name, is_renewed=True)
+        steps.takes_over = former is not None or is_promoted or is_rejoining
+        address = await steps.address(place)
+        await steps.check(place, address, is_manager=is_manager, ranges=())
+        if admitted is None:  # a token may be good for one use
+            admitted = await self._redeem_token(host, text, place, own_cluster_id)
+        keys = admitted.reply.manager_keys
+        self._check_token_kind(has_keys=keys is not None, is_manager=is_manager)
+        async with Client([host], tls=admitted.tls) as client:
+            cluster = (await client.get_cluster_info()).cluster
+        assert cluster is not None, "a cluster without a record"
+        ranges = (cluster.range_cidr, cluster.vip_range_cidr)
+        await steps.check(place, address, is_manager=is_manager, ranges=ranges, is_new=False)
+        await steps.begin("join", place)
+        schedulers = (*admitted.reply.schedulers, str(host))
+        if is_manager and keys is not None:
+            await self._become_manager(place, address, keys, admitted)
+            schedulers = (str(HostPort(address, API_PORT)), *schedulers)
+        elif former is not None:
+            await steps.remove_scheduler()
+        await asyncio.to_thread(steps.write_identity, admitted.tls)
+        await steps.start_node("join", place, address, tuple(dict.fromkeys(schedulers)))
+        await steps.wait_joined()
+        await steps.end()
+        return JoinedNode(admitted.reply.name, is_manager=is_manager)
+
+    def _check_token_kind(self, *, has_keys: bool, is_manager: bool) -> None:
+        """Refuse a worker token for a manager; warn about a manager token for a worker."""
+        if is_manager and not has_keys:
+            raise FailedPrecondition(
+                "this token is for workers", hint="`dray token --manager` creates one for managers"
+            )
+        if has_keys and not is_manager:
+            self._steps.say(
+                "this machine becomes a worker, although the token is for managers: add "
+                "--manager to make it one"
+            )
+
+    async def _redeem_token(
+        self, host: HostPort, text: str, place: HostOptions, own: str
+    ) -> JoinResult:
+        """Exchange the token for a certificate; `cluster_id` is the host's cluster, if any."""
+        node_id = await asyncio.to_thread(self._steps.node_id)
+        try:
+            return await join_with_token(
+                host, text, node_id=node_id, node_name=place.name, cluster_id=own
+            )
+        except FailedPrecondition as error:
+            if not own:
+                raise
+            raise FailedPrecondition(
+                "this machine belongs to a cluster already, and this token is not for returning "
+                f"to it: {error.message}",
+                hint="to return, use a token of its own cluster (`dray token`); to join another "
+                "cluster, run `dray leave` first",
+            ) from error
+
+    async def _is_forgotten(self, place: HostOptions, admitted: JoinResult) -> bool:
+        """Set this manager's etcd data aside if it is no longer a member; return whether it was.
+
+        That happens after another manager was restored from a backup, or when its CA has been
+        retired. It then replicates the data from the others.
+        """
+        keys = admitted.reply.manager_keys
+        if keys is None:
+            return False
+        address = await self._steps.address(place)
+        signer = await asyncio.to_thread(self._store_signer)
+        tls = await asyncio.to_thread(self._install_manager_keys, keys, address)
+        urls = ",".join(keys.store_urls)
+        name, _ = await asyncio.to_thread(read_member_identity, self._layout)
+        if await asyncio.to_thread(is_member, urls, tls, name or place.name):
+            if signer not in ("", signer_id(tls.cert)):  # both still use the old CA
+                await self._steps.services.restart("etcd")
+                await self._steps.services.restart("scheduler")
+            return False
+        self._steps.say(
+            "etcd on this machine is no longer a member of the cluster, and joins as a new one"
+        )
+        await self._steps.services.stop("scheduler")
+        await self._steps.services.stop("etcd")
+        await asyncio.to_thread(set_etcd_data_aside, self._layout, "join")
+        return True
+
+    def _store_signer(self) -> str:
+        """Return the id of the CA that signed the local etcd's certificate; empty if none."""
+        try:
+            return signer_id(self._layout.store_identity.cert.read_bytes())
+        except (OSError, InvalidRequest):
+            return ""
+
+    def _install_manager_keys(self, keys: ManagerKeys, address: str) -> Tls:
+        """Write a manager's keys, and return its etcd client credentials."""
+        layout = self._layout
+        layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_file(layout.secrets_key, keys.secrets_key)
+        lineage = CaBundle.from_pem(keys.store_authority, keys.store_authority_key)
+        write_store_authority(layout, lineage)
+        now_unix_s = self._steps.clock.unix_s()
+        issue_store_certificate(layout, lineage, address, now_unix_s, keys.store_endorsements)
+        return layout.store_identity.read()
+
+    async def _become_manager(
+        self, place: HostOptions, address: str, keys: ManagerKeys, admitted: JoinResult
+    ) -> None:
+        """Add the local etcd to the cluster's, and start a scheduler."""
+
+        def prepare() -> tuple[str, Tls]:
+            tls = self._install_manager_keys(keys, address)
+            urls = ",".join(keys.store_urls)
+            has_data = has_etcd_data(self._layout)
+            return join_store(urls, tls, place.name, address, has_data=has_data), tls
+
+        members, tls = await asyncio.to_thread(prepare)
+        await self._steps.start_store(store_settings(self._layout, place.name, address, members))
+        urls = ",".join(keys.store_urls)
+        await asyncio.to_thread(promote_member, urls, tls, address)
+        await self._steps.start_scheduler("join", address, admitted.tls)
+
+    def _is_member_of(self, token: Token) -> bool:
+        """Return whether this host belongs to the cluster of a token already."""
+        from cryptography import x509
+
+        files = self._layout.identity
+        if self._steps.unfinished.exists() or not self._layout.node_settings.exists():
+            return False
+        try:
+            known = x509.load_pem_x509_certificates(files.ca.read_bytes())
+        except (OSError, ValueError):
+            return False
+        wanted = compressed_point(token.authority)
+        return any(compressed_point(certificate.public_key()) == wanted for certificate in known)  # type: ignore[arg-type]

@@ -1,0 +1,391 @@
+"""Implements the host setup steps that `dray init`, `dray join` and `dray secure` share.
+
+Every step is idempotent, so the command can be retried after any failure.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from dray.access.authority import Authority, certificate_request, key_pem, new_key
+from dray.access.ca_rotation import CaBundle
+from dray.access.files import write_certificate
+from dray.access.identity import SERVER_NAME, Identity, IdentityKind
+from dray.access.token import Token
+from dray.addresses import HostPort
+from dray.atomic_files import write_file
+from dray.client import Client, ClientLimits
+from dray.client.joining import join_with_token
+from dray.clock import SystemClock
+from dray.errors import DrayError, FailedPrecondition
+from dray.host.checks import default_address, report, run_preflight_checks
+from dray.host.layout import Layout
+from dray.host.live_restore import enable_live_restore
+from dray.host.settings_files import drop_variables, write_settings
+from dray.host.store.certificate import (
+    issue_store_certificate,
+    read_store_authority,
+    write_store_authority,
+)
+from dray.host.store.members import has_etcd_data
+from dray.host.store.settings import store_settings
+from dray.host.supervision.services import ForegroundServices, Services
+from dray.model import NodeCondition
+from dray.node.agent.disk.data_directory import own_node_id
+from dray.ports import API_PORT, STORE_PORT
+from dray.tls import Tls
+from dray.views import TokenKind
+
+__all__ = ["HostOptions", "SetupSteps"]
+
+KEY_BYTES: Final = 32
+POLL_INTERVAL_S: Final = 0.2
+DAEMON_DOWN_TIMEOUT_S: Final = 15.0  # a daemon that is down for so long will not come up by itself
+READY_TIMEOUT_S: Final = 300.0  # generous, for slow disks and emulated CPUs
+_LIMITS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
+
+
+@dataclass(frozen=True, slots=True)
+class HostOptions:
+    """The user's options for this host.
+
+    Attributes:
+        name: The node's name.
+        address: The IP address to advertise; empty for that of the default route.
+        docker_host: The Docker Engine's socket.
+    """
+
+    name: str
+    address: str = ""
+    docker_host: str = "unix:///var/run/docker.sock"
+
+
+class SetupSteps:
+    """The setup steps for one host."""
+
+    def __init__(self, layout: Layout, services: Services, say: Callable[[str], None]) -> None:
+        """Prepare without changing anything; `say` prints progress and warnings."""
+        self.layout = layout
+        self.services = services
+        self.say = say
+        self.clock = SystemClock()
+        self.takes_over = False
+        """Whether the host is in the cluster already, and its daemons run."""
+
+    # --- before anything is changed ---
+
+    async def address(self, place: HostOptions) -> str:
+        """Return this host's advertise address.
+
+        Raises:
+            FailedPrecondition: None was given, and it cannot be determined.
+        """
+        address = place.address or await asyncio.to_thread(default_address, self.layout.root)
+        if not address:
+            raise FailedPrecondition(
+                "this machine has several addresses, and it is not clear which one the others "
+                "reach",
+                hint="choose one: --advertise ADDRESS",
+            )
+        return address
+
+    async def check(
+        self,
+        place: HostOptions,
+        address: str,
+        *,
+        is_manager: bool,
+        ranges: Sequence[str],
+        is_new: bool = True,
+    ) -> None:
+        """Run the preflight checks; warnings are only printed.
+
+        Args:
+            place: This host's options.
+            address: Its advertise address.
+            is_manager: Whether it will run etcd and a scheduler.
+            ranges: The cluster's IP ranges, if known.
+            is_new: Whether the ranges can still be chosen, and warnings have not been printed yet.
+
+        Raises:
+            FailedPrecondition: The message lists all problems.
+        """
+        problems = await run_preflight_checks(
+            self.layout,
+            advertise=address,
+            is_manager=is_manager,
+            ranges=ranges,
+            docker_host=place.docker_host,
+            is_resumed=self.takes_over or await asyncio.to_thread(self._is_resumed),
+            is_new_cluster=is_new,
+        )
+        if any(finding.is_fatal for finding in problems):
+            raise FailedPrecondition(report(problems))
+        if problems and is_new:
+            self.say(report(problems))
+        services = self.services
+        if isinstance(services, ForegroundServices) and not await services.is_supervisor_running():
+            raise FailedPrecondition(
+                "there is no systemd here to run the daemons",
+                hint=(
+                    "run `dray run` in another terminal, or from your init system, and repeat "
+                    "this command"
+                ),
+            )
+
+    def _is_resumed(self) -> bool:
+        """Return whether an earlier attempt or `dray restore` has run, so etcd may be running."""
+        layout = self.layout
+        is_member = layout.node_settings.exists() or layout.scheduler_settings.exists()
+        return self.unfinished.exists() or (has_etcd_data(layout) and not is_member)
+
+    # --- steps ---
+
+    @property
+    def unfinished(self) -> Path:
+        """The marker file that exists while a setup is in progress."""
+        return self.layout.settings / "unfinished"
+
+    async def begin(self, verb: str, place: HostOptions) -> None:
+        """Write the marker file, and enable Docker's `live-restore`."""
+
+        def begin() -> None:
+            for directory in (self.layout.settings, self.layout.data):
+                directory.mkdir(parents=True, exist_ok=True)
+            write_file(self.unfinished, f"dray {verb}\n".encode())
+
+        await asyncio.to_thread(begin)
+        if reason := await enable_live_restore(self.layout, place.docker_host):
+            self.say(f"warning: containers will stop when the Docker Engine restarts: {reason}")
+
+    async def end(self) -> None:
+        """Remove the marker file."""
+        await asyncio.to_thread(self.unfinished.unlink, missing_ok=True)
+
+    def make_keys(self, address: str) -> Authority:
+        """Create the first manager's keys and etcd CA, or reuse those of an earlier attempt."""
+        layout, now_unix_s = self.layout, self.clock.unix_s()
+        layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if not layout.secrets_key.exists():
+            write_file(layout.secrets_key, secrets.token_bytes(KEY_BYTES))
+        if not layout.store_authority_key.exists():
+            write_store_authority(layout, CaBundle(Authority.new(now_unix_s)))
+        lineage = read_store_authority(layout)
+        issue_store_certificate(layout, lineage, address, now_unix_s)
+        return lineage.authority
+
+    async def start_first_store(self, place: HostOptions, address: str) -> HostPort:
+        """Start a cluster's first etcd member, wait until it listens, and return its address."""
+        await self.start_store(store_settings(self.layout, place.name, address))
+        store = HostPort(address, STORE_PORT)
+        await self.until("etcd", lambda: _accepts_connections(store))
+        return store
+
+    async def start_store(self, settings: str) -> None:
+        """Write etcd's settings and start it; restart it if the settings changed."""
+        file = self.layout.store_settings
+
+        def write() -> bool:
+            has_changed = file.exists() and file.read_text() != settings
+            write_file(file, settings.encode(), 0o644)
+            return has_changed
+
+        await self._start("etcd", write)
+
+    async def start_scheduler(self, verb: str, address: str, tls: Tls) -> None:
+        """Start the scheduler, and wait until it responds to a client with these credentials."""
+        layout = self.layout
+        store = layout.store_identity
+        settings = {
+            "etcd": [f"https://{HostPort(address, STORE_PORT)}"],
+            "etcd_ca": str(store.ca),
+            "etcd_cert": str(store.cert),
+            "etcd_key": str(store.key),
+            "secrets_key": str(layout.secrets_key),
+            "listen": f"0.0.0.0:{API_PORT}",
+            "advertise": str(HostPort(address, API_PORT)),
+            "data_dir": str(layout.data / "scheduler"),
+        }
+        await self._start_program("scheduler", verb, settings)
+
+        async def answers() -> bool:
+            host = HostPort(address, API_PORT)
+            async with Client([host], tls=tls, limits=_LIMITS) as client:
+                await client.get_cluster_info()
+            return True
+
+        await self.until("scheduler", answers)
+
+    async def remove_scheduler(self) -> None:
+        """Stop and remove the scheduler of a host that continues as a worker."""
+        await self.services.stop("scheduler")
+
+        def remove() -> None:
+            self.layout.scheduler_settings.unlink(missing_ok=True)
+            (self.layout.settings / "scheduler.env").unlink(missing_ok=True)
+
+        await asyncio.to_thread(remove)
+
+    async def start_first_node(
+        self, verb: str, place: HostOptions, address: str, authority: Authority, admin: Tls
+    ) -> None:
+        """Start the node of a cluster's first manager, and wait until it is ready."""
+        node_id = await asyncio.to_thread(self.node_id)
+        host = HostPort(address, API_PORT)
+        node_tls = await self.first_identity(host, place.name, node_id, authority, admin)
+        await asyncio.to_thread(self.write_identity, node_tls)
+        await self.start_node(verb, place, address, [str(host)])
+
+        async def is_ready() -> bool:
+            async with Client([host], tls=admin, limits=_LIMITS) as client:
+                nodes = (await client.list_nodes()).nodes
+            matching = (node for node in nodes if node.record.node_id == node_id)
+            return any(node.condition is NodeCondition.READY for node in matching)
+
+        await self.until("node", is_ready)
+
+    async def first_identity(
+        self, host: HostPort, name: str, node_id: str, authority: Authority, admin: Tls
+    ) -> Tls:
+        """Return a certificate for the node of a cluster's first manager.
+
+        A new cluster registers that node by itself. One that was restored from a backup has nodes,
+        so this one joins like any other.
+
+        Raises:
+            AlreadyExists: Another node has its name.
+            DrayError: The scheduler does not respond.
+        """
+        async with Client([host], tls=admin, limits=_LIMITS) as client:
+            known = {node.record.node_id for node in (await client.list_nodes()).nodes}
+            if not known or node_id in known:
+                return self.issued(authority, Identity(IdentityKind.NODE, node_id))
+            token = Token.new(authority.key.public_key())
+            token_ca = token.own_authority(self.clock.unix_s())
+            await client.create_token(token_ca.pem, TokenKind.WORKER, uses_max=1)
+        return (await join_with_token(host, token.text, node_id=node_id, node_name=name)).tls
+
+    async def start_node(
+        self, verb: str, place: HostOptions, address: str, schedulers: Sequence[str]
+    ) -> None:
+        """Start the node, with the certificate that this host has."""
+        layout = self.layout
+        identity = layout.identity
+        settings = {
+            "scheduler": list(schedulers),
+            "name": place.name,
+            "advertise": address,
+            "tls_cert": str(identity.cert),
+            "tls_key": str(identity.key),
+            "tls_ca": str(identity.ca),
+            "docker_host": place.docker_host,
+            "data_dir": str(layout.node_data),
+        }
+        try:
+            await self.services.start("docker-api")  # before containers mount its socket
+            is_served = True
+        except FailedPrecondition as error:  # they get the engine's own socket
+            self.say(f"warning: {error}")
+            is_served = False
+        if await self._start_program("node", verb, settings) and is_served:
+            await self.services.restart("docker-api")  # it has read the same settings
+
+    async def wait_joined(self) -> None:
+        """Wait until the node has been let into its cluster."""
+        config = self.layout.node_data / "config.json"
+        await self.until("node", lambda: asyncio.to_thread(config.exists))
+
+    async def _start_program(self, name: str, verb: str, settings: Mapping[str, Any]) -> bool:
+        def write() -> bool:
+            has_changed = write_settings(self.layout, name, verb, settings)
+            # Variables would win over the file.
+            return (self.takes_over and drop_variables(self.layout, name, settings)) or has_changed
+
+        return await self._start(name, write)
+
+    async def _start(self, name: str, write: Callable[[], bool]) -> bool:
+        """Write a daemon's settings, start it, and restart it if they changed; return if they did.
+
+        A marker file covers the time from the write to the restart. Without it, the retry of an
+        interrupted command would find the new settings and leave the daemon running with the old
+        ones.
+        """
+        outdated = self.layout.settings / f"{name}.outdated"
+
+        def change() -> bool:
+            was_interrupted = outdated.exists()
+            outdated.parent.mkdir(parents=True, exist_ok=True)
+            outdated.touch()
+            return write() or was_interrupted
+
+        has_changed = await asyncio.to_thread(change)
+        await self.services.start(name)
+        if has_changed:
+            await self.services.restart(name)
+        await asyncio.to_thread(outdated.unlink, missing_ok=True)
+        return has_changed
+
+    async def until(
+        self, name: str, is_done: Callable[[], Awaitable[bool]], *, is_told: bool = True
+    ) -> None:
+        """Poll `is_done` for a daemon, and then print that it is ready if `is_told` is set.
+
+        Raises:
+            FailedPrecondition: It does not run, or is not ready after `READY_TIMEOUT_S`.
+        """
+        began_s = self.clock.monotonic_s()
+        down_since_s = None
+        while True:
+            reason = ""
+            try:
+                if await is_done():
+                    if is_told:
+                        self.say(f"{name:<10} ready")
+                    return
+            except DrayError as error:
+                reason = error.message
+            now_s = self.clock.monotonic_s()
+            failure = await self.services.failure(name)
+            down_since_s = (down_since_s or now_s) if failure else None
+            if down_since_s is not None and now_s - down_since_s > DAEMON_DOWN_TIMEOUT_S:
+                raise FailedPrecondition(f"{name} does not run; its last output:\n{failure}")
+            if now_s - began_s > READY_TIMEOUT_S:
+                suffix = f": {reason}" if reason else ""
+                raise FailedPrecondition(
+                    f"{name} is not ready after {READY_TIMEOUT_S / 60:.0f} minutes{suffix}",
+                    hint="run the command again once the cause is fixed",
+                )
+            await self.clock.sleep(POLL_INTERVAL_S)
+
+    # --- certificates ---
+
+    def node_id(self) -> str:
+        """Return this host's permanent node id, creating it on first use."""
+        return own_node_id(self.layout.node_data, self.clock.unix_s())
+
+    def issued(self, authority: Authority, identity: Identity) -> Tls:
+        """Issue a certificate from the CA, with a new key."""
+        key = new_key()
+        now_unix_s = self.clock.unix_s()
+        certificate = authority.sign(certificate_request(key), identity, now_unix_s)
+        return Tls(certificate, key_pem(key), authority.pem, SERVER_NAME)
+
+    def write_identity(self, tls: Tls) -> None:
+        """Give this host's node a certificate."""
+        files = self.layout.identity
+        files.cert.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_certificate(files, tls)
+
+
+async def _accepts_connections(address: HostPort) -> bool:
+    try:
+        _, writer = await asyncio.open_connection(address.host, address.port)
+    except OSError:
+        return False
+    writer.close()
+    return True

@@ -1,0 +1,273 @@
+"""Moves the local etcd member to a new address, as a single-member cluster if quorum is lost.
+
+Each call decides what to do from the members' current state, so it can be retried after any
+failure.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import json
+import ssl
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from dray.addresses import HostPort, parse_service_url
+from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, Unavailable
+from dray.host.layout import Layout
+from dray.host.steps import SetupSteps
+from dray.host.store.certificate import issue_store_certificate, read_store_authority
+from dray.host.store.members import (
+    has_etcd_data,
+    join_store,
+    move_member,
+    promote_member,
+    restore_set_aside_data,
+    set_etcd_data_aside,
+)
+from dray.host.store.settings import (
+    LOOPBACK,
+    client_url,
+    read_member_identity,
+    store_settings,
+)
+from dray.host.store.single_member import make_single_member
+from dray.ports import PEER_PORT, STORE_PORT
+from dray.superseded import read_superseded
+
+if TYPE_CHECKING:
+    from dray.scheduler.store.etcd.members import EtcdMembers
+
+__all__ = ["readdress_etcd"]
+
+_T = TypeVar("_T")
+
+QUORUM_TIMEOUT_S: Final = 10.0  # an election takes 1 to 2 s
+POLL_INTERVAL_S: Final = 0.2
+CONNECT_TIMEOUT_S: Final = 2.0
+
+
+async def readdress_etcd(
+    steps: SetupSteps,
+    address: str,
+    managers: Sequence[str],
+    *,
+    is_alone: bool,
+    confirms: Callable[[str], bool],
+) -> None:
+    """Change the local etcd member's address; it catches up from the other members.
+
+    Args:
+        steps: This host's setup steps.
+        address: Its new IP address.
+        managers: The IP addresses of other managers whose scheduler responds.
+        is_alone: Continue without the others if none of them runs.
+        confirms: Asks the user whether to continue without the named members.
+
+    Raises:
+        FailedPrecondition: It may not continue alone, or the others still run.
+        DrayError: etcd failed.
+    """
+    await _AddressChange(steps, address).run(managers, is_alone=is_alone, confirms=confirms)
+
+
+class _AddressChange:
+    """One address change of the local etcd member."""
+
+    def __init__(self, steps: SetupSteps, address: str) -> None:
+        self._steps = steps
+        self._layout = steps.layout
+        self._address = address
+        self._name, _ = read_member_identity(steps.layout)
+
+    async def run(
+        self, managers: Sequence[str], *, is_alone: bool, confirms: Callable[[str], bool]
+    ) -> None:
+        """Rejoin the other managers if they have quorum; otherwise restart locally or alone."""
+        if managers and await self._has_quorum(managers):
+            if is_alone:
+                raise FailedPrecondition(
+                    f"the cluster already runs at {', '.join(managers)}, so this machine must not "
+                    "continue alone",
+                    hint="to follow it: `dray readdress`, without --alone",
+                )
+            await asyncio.to_thread(self._reissue_certificate)
+            await self._rejoin(managers)
+            return
+        await asyncio.to_thread(restore_set_aside_data, self._layout, "readdress")
+        if marker := await asyncio.to_thread(read_superseded, self._layout.store_data):
+            raise FailedPrecondition(marker.problem, hint=marker.hint)
+        await asyncio.to_thread(self._reissue_certificate)
+        await self._steps.start_store(store_settings(self._layout, self._name, self._address))
+        if not await self._wait_for_quorum() and (others := await self._other_members()):
+            running = await _running_members(others)
+            _check_alone(others, running, managers, is_alone=is_alone)
+            if not await asyncio.to_thread(confirms, ", ".join(others)):
+                raise FailedPrecondition(
+                    "this machine waits for another manager",
+                    hint=(
+                        "give the current address of the manager that continued alone: dray "
+                        "readdress ADDRESS"
+                    ),
+                )
+            await self._continue_alone()
+        await self._steps.until("etcd", lambda: self._has_quorum([LOOPBACK]))
+        local_url, tls = (
+            client_url(LOOPBACK),
+            await asyncio.to_thread(self._layout.store_identity.read),
+        )
+        await asyncio.to_thread(move_member, local_url, tls, self._name, self._address)
+
+    async def _continue_alone(self) -> None:
+        """Restart etcd with its data as a single-member cluster."""
+        services = self._steps.services
+        self._steps.say("etcd continues without the other managers")
+        await services.stop("scheduler")  # it may have seen writes that this member lacks
+        await services.stop("etcd")
+        await asyncio.to_thread(make_single_member, self._layout, self._name, self._address)
+        await services.start("etcd")
+
+    def _reissue_certificate(self) -> None:
+        lineage = read_store_authority(self._layout)
+        now_unix_s = self._steps.clock.unix_s()
+        issue_store_certificate(self._layout, lineage, self._address, now_unix_s)
+
+    async def _rejoin(self, managers: Sequence[str]) -> None:
+        """Update this member's address, or join as a new member if the others do not know it."""
+        urls = ",".join(map(client_url, managers))
+        layout, name, address = self._layout, self._name, self._address
+        tls = await asyncio.to_thread(layout.store_identity.read)
+        try:
+            await asyncio.to_thread(move_member, urls, tls, name, address)
+        except NotFound:
+            await self._steps.services.stop("scheduler")  # it knows an earlier generation
+            await self._steps.services.stop("etcd")
+            await asyncio.to_thread(set_etcd_data_aside, layout, "readdress")
+        has_data = await asyncio.to_thread(has_etcd_data, layout)
+        members = await asyncio.to_thread(
+            lambda: join_store(urls, tls, name, address, has_data=has_data)
+        )
+        await self._steps.start_store(store_settings(layout, name, address, members))
+        await asyncio.to_thread(promote_member, urls, tls, address)
+
+    async def _other_members(self) -> Mapping[str, Sequence[str]]:
+        """Return the other members' peer URLs by name; empty if this is the only member.
+
+        etcd responds before it has replayed its log, and then knows few members or none.
+        """
+        known: dict[str, Sequence[str]] = {}
+
+        async def answers() -> bool:
+            known.update(await asyncio.to_thread(_stored_members, self._layout, self._address))
+            return len(known) > 1 or await self._has_quorum([LOOPBACK])
+
+        await self._steps.until("etcd", answers, is_told=False)
+        return {name: urls for name, urls in known.items() if name != self._name}
+
+    async def _wait_for_quorum(self) -> bool:
+        """Wait until the local etcd has quorum; return False on timeout."""
+
+        async def answers() -> bool:
+            await asyncio.to_thread(_stored_members, self._layout, self._address)
+            return True
+
+        await self._steps.until("etcd", answers, is_told=False)
+        began_s = self._steps.clock.monotonic_s()
+        while self._steps.clock.monotonic_s() - began_s < QUORUM_TIMEOUT_S:
+            if await self._has_quorum([LOOPBACK]):
+                return True
+            await self._steps.clock.sleep(POLL_INTERVAL_S)
+        return False
+
+    async def _has_quorum(self, addresses: Sequence[str]) -> bool:
+        try:
+            await self._ask(addresses, lambda members: members.list())
+        except (Unavailable, DeadlineExceeded):
+            return False
+        return True
+
+    async def _ask(
+        self, addresses: Sequence[str], ask: Callable[[EtcdMembers], Awaitable[_T]]
+    ) -> _T:
+        from dray.scheduler.store.etcd.calls import EtcdLimits
+        from dray.scheduler.store.etcd.members import EtcdMembers
+
+        tls = await asyncio.to_thread(self._layout.store_identity.read)
+        limits = EtcdLimits(call_s=3.0, attempt_s=3.0, write_s=3.0)
+        hosts = [HostPort(address, STORE_PORT) for address in addresses]
+        members = EtcdMembers(hosts, tls, limits=limits)
+        try:
+            return await ask(members)
+        finally:
+            await members.close()
+
+
+def _stored_members(layout: Layout, address: str) -> dict[str, Sequence[str]]:
+    """Return all members' peer URLs by name, as the local etcd has stored them.
+
+    Without quorum etcd serves no clients, but it still responds on its peer port.
+
+    Raises:
+        Unavailable: It does not respond yet.
+    """
+    files = layout.store_identity
+    context = ssl.create_default_context(cafile=str(files.ca))
+    context.load_cert_chain(files.cert, files.key)
+    connection = http.client.HTTPSConnection(
+        address, PEER_PORT, timeout=CONNECT_TIMEOUT_S, context=context
+    )
+    try:
+        connection.request("GET", "/members")
+        members = json.loads(connection.getresponse().read())
+        return {
+            str(member["name"]): tuple(member["peerURLs"]) for member in members if "name" in member
+        }
+    except (OSError, http.client.HTTPException, ValueError, KeyError, TypeError) as error:
+        raise Unavailable(f"etcd does not answer: {error}") from error
+    finally:
+        connection.close()
+
+
+def _check_alone(
+    others: Iterable[str], running: Sequence[str], managers: Sequence[str], *, is_alone: bool
+) -> None:
+    """Refuse to continue without the others, unless `--alone` is given and none of them runs."""
+    if running:
+        raise FailedPrecondition(
+            f"too few managers answer, but etcd still runs on {', '.join(running)}",
+            hint="if the cluster runs there, follow it: `dray readdress ADDRESS`. Otherwise stop "
+            "etcd there first: only one manager may continue alone",
+        )
+    if managers and not is_alone:
+        raise FailedPrecondition(
+            f"etcd does not accept changes yet at {', '.join(managers)}",
+            hint="run it again once `dray readdress` has finished there",
+        )
+    if not is_alone:
+        raise FailedPrecondition(
+            f"no other manager answers at its old address: {', '.join(others)}",
+            hint="give the current address of one: `dray readdress ADDRESS`. If all managers "
+            "have new addresses, first run `dray readdress --alone` on one of them, and "
+            "only one",
+        )
+
+
+async def _running_members(servers: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return the names of the members that accept connections at their old addresses."""
+    seen = await asyncio.gather(*map(_is_listening, servers.values()))
+    return [name for name, answers in zip(servers, seen, strict=True) if answers]
+
+
+async def _is_listening(urls: Sequence[str]) -> bool:
+    """Return whether anybody listens at one of a server's addresses."""
+    for url in urls:
+        address = parse_service_url(url).address
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                _, writer = await asyncio.open_connection(address.host, address.port)
+        except (OSError, TimeoutError, DrayError):
+            continue
+        writer.close()
+        return True
+    return False

@@ -1,0 +1,165 @@
+"""Writes a cluster backup: one encrypted file with an etcd snapshot and the manager's keys.
+
+4 bytes: length of the manifest | manifest (JSON) | etcd's snapshot
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import datetime
+import json
+import os
+import re
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from dray.addresses import parse_service_urls
+from dray.disk_space import free_bytes_min
+from dray.errors import FailedPrecondition, InvalidRequest
+from dray.host.layout import Layout
+from dray.host.store.encryption import EncryptingWriter, Secret
+from dray.host.store.settings import LOOPBACK, client_url
+from dray.scheduler.store.etcd import snapshot as etcd
+
+__all__ = [
+    "LENGTH_BYTES",
+    "backup",
+    "backup_name",
+    "key_files",
+    "prune_backups",
+    "remove_partial_backups",
+]
+
+LENGTH_BYTES: Final = 4
+PASSPHRASE_LENGTH_MIN: Final = 8
+ABANDONED_AFTER_S: Final = 3600.0  # a backup in progress is written to continuously
+_BACKUP_NAME: Final = re.compile(r"dray-\d{8}T\d{6}Z\.backup")
+
+
+def key_files(layout: Layout) -> dict[str, Path]:
+    """Return the manager's keys that a backup holds, by their names in it."""
+    paths = (layout.secrets_key, layout.store_identity.ca, layout.store_authority_key)
+    return {path.name: path for path in paths}
+
+
+def backup(
+    file: Path, secret: Secret, layout: Layout, now_unix_s: float, *, urls: str = ""
+) -> None:
+    """Write a backup of the cluster, replacing any file of the same name.
+
+    Args:
+        file: The destination; only its owner may read it.
+        secret: The passphrase, which is stored nowhere, or the keys to encrypt with.
+        layout: The paths of this host, a manager.
+        now_unix_s: The wall clock.
+        urls: etcd's client URLs; empty for the local member.
+
+    Raises:
+        InvalidRequest: The passphrase is too short.
+        FailedPrecondition: This host is not a manager, or etcd would run short of disk space.
+        Unavailable: etcd does not respond, or the snapshot was interrupted.
+        OSError: The file cannot be written. An existing one is kept.
+    """
+    if isinstance(secret, str) and len(secret) < PASSPHRASE_LENGTH_MIN:
+        raise InvalidRequest(f"a passphrase needs at least {PASSPHRASE_LENGTH_MIN} characters")
+    manifest = _manifest(layout, now_unix_s)
+    _check_free_space(file.absolute().parent, layout)
+    tls = layout.store_identity.read()
+    addresses = [url.address for url in parse_service_urls(urls or client_url(LOOPBACK))]
+    with _atomic_file(file) as out:
+        sealed = EncryptingWriter(out, secret)
+
+        def write(part: bytes) -> None:
+            """Write and sync a chunk; one large sync at the end would stall etcd's own writes."""
+            sealed.write(part)
+            os.fdatasync(out.fileno())
+
+        sealed.write(len(manifest).to_bytes(LENGTH_BYTES, "big") + manifest)
+        asyncio.run(etcd.save_snapshot(addresses, tls, write))
+        sealed.finish()
+
+
+def _check_free_space(target: Path, layout: Layout) -> None:
+    """Refuse a backup that would use the disk space that etcd needs."""
+    try:
+        database = (layout.store_data / "member/snap/db").stat()
+        is_same = target.stat().st_dev == database.st_dev
+    except OSError:  # the write will report the error
+        return
+    disk = os.statvfs(target)
+    left_bytes = disk.f_bavail * disk.f_frsize - database.st_size
+    if is_same and left_bytes < free_bytes_min(disk.f_blocks * disk.f_frsize):
+        raise FailedPrecondition(
+            f"the disk of {target} has no space for a backup of {database.st_size // 1024**2} MiB",
+            hint="free some space, or save to another disk",
+        )
+
+
+def _manifest(layout: Layout, now_unix_s: float) -> bytes:
+    try:
+        keys = {name: path.read_bytes() for name, path in key_files(layout).items()}
+    except OSError as error:
+        raise FailedPrecondition(
+            f"cannot read {error.filename}: {error.strerror}",
+            hint="run it as root on a manager; back up an etcd of your own with `etcdctl "
+            "snapshot save`",
+        ) from error
+    encoded = {name: base64.b64encode(key).decode() for name, key in keys.items()}
+    return json.dumps({"made_unix_s": now_unix_s, "keys": encoded}).encode()
+
+
+@contextlib.contextmanager
+def _atomic_file(path: Path) -> Iterator[BinaryIO]:
+    """Yield a temporary file that replaces `path` once it is complete and synced."""
+    descriptor, partial = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.absolute().parent)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            yield file
+            file.flush()
+            os.fsync(descriptor)
+        os.replace(partial, path)
+    except BaseException:
+        os.unlink(partial)
+        raise
+    directory = os.open(path.absolute().parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
+
+
+def remove_partial_backups(folder: Path, now_unix_s: float) -> None:
+    """Remove the temporary files that killed backups left in a directory."""
+    for path in folder.iterdir():
+        name, _, _ = path.name.removeprefix(".").rpartition(".")
+        if path.name.startswith(".") and _BACKUP_NAME.fullmatch(name):
+            with contextlib.suppress(FileNotFoundError):
+                if now_unix_s - path.stat().st_mtime > ABANDONED_AFTER_S:
+                    path.unlink()
+
+
+def backup_name(now_unix_s: float) -> str:
+    """Return a timestamped backup file name; names sort by age."""
+    return f"{datetime.datetime.fromtimestamp(now_unix_s, datetime.UTC):dray-%Y%m%dT%H%M%SZ}.backup"
+
+
+def prune_backups(folder: Path, keep: int = 7, latest: Path | None = None) -> tuple[Path, ...]:
+    """Remove and return a directory's oldest backups; files with other names are kept.
+
+    Args:
+        folder: The directory.
+        keep: How many newest ones stay, at least 1.
+        latest: The backup that was just made. Those with a later date are counted separately:
+            either their clock or the current one is wrong, and neither may displace the other.
+    """
+    assert keep >= 1, keep
+    backups = sorted(path for path in folder.iterdir() if _BACKUP_NAME.fullmatch(path.name))
+    later = [path for path in backups if latest is not None and path.name > latest.name]
+    removed = (*backups[: len(backups) - len(later)][:-keep], *later[:-keep])
+    for path in removed:
+        path.unlink(missing_ok=True)
+    return removed

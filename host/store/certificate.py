@@ -1,0 +1,179 @@
+"""Issues the local etcd's certificate, and renews it before it expires.
+
+The scheduler uses the same certificate as its etcd client. The CA's key is stored beside it, so a
+short validity would protect nothing; a long one outlasts every process that has loaded it.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import subprocess
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+
+from dray.access.authority import CA_VALIDITY_S, PrivateKey, key_pem, new_key, validity_of
+from dray.access.ca_rotation import CaBundle, cross_signed_chain
+from dray.access.identity import Identity, IdentityKind
+from dray.atomic_files import write_file
+from dray.errors import FailedPrecondition, InvalidRequest
+from dray.host.layout import Layout
+from dray.host.store.settings import LOOPBACK
+
+__all__ = [
+    "issue_store_certificate",
+    "read_store_authority",
+    "renew_store_certificate",
+    "write_store_authority",
+]
+
+CERTIFICATE_VALIDITY_S: Final = 5 * 365 * 86_400.0  # half of the CA's validity
+RENEWAL_FRACTION: Final = 1 / 3  # of the validity remaining
+OWN_ADDRESSES_MAX: Final = 64
+IP_COMMAND_TIMEOUT_S: Final = 10.0
+
+
+def write_store_authority(layout: Layout, lineage: CaBundle) -> None:
+    """Write etcd's CA certificate and key, and the older CAs that are still trusted.
+
+    Raises:
+        DrayError: The disk is full or broken.
+    """
+    layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
+    # The key last: after a power cut, a retry finds both files or creates both again.
+    write_file(layout.store_identity.ca, lineage.pem)
+    write_file(layout.store_authority_key, key_pem(lineage.authority.key))
+
+
+def read_store_authority(layout: Layout) -> CaBundle:
+    """Return etcd's CA, with the older CAs that are still trusted.
+
+    Raises:
+        FailedPrecondition: This host has none, or a damaged one.
+    """
+    try:
+        certificate = layout.store_identity.ca.read_bytes()
+        return CaBundle.from_pem(certificate, layout.store_authority_key.read_bytes())
+    except OSError as error:
+        raise FailedPrecondition(
+            f"cannot read {error.filename}: {error.strerror}",
+            hint="only managers have it, and only root can read it",
+        ) from error
+    except InvalidRequest as error:
+        raise FailedPrecondition(
+            f"{layout.store_authority_key} and {layout.store_identity.ca} do not belong together"
+        ) from error
+
+
+def issue_store_certificate(
+    layout: Layout, lineage: CaBundle, address: str, now_unix_s: float, endorsements: bytes = b""
+) -> None:
+    """Write the local etcd's certificate, key and CA files.
+
+    etcd rereads them on each connection. An existing key is kept, so that key and certificate
+    always match. Cross-signatures by retired CAs are kept too: other members may still trust only
+    those.
+
+    Args:
+        layout: The host's paths.
+        lineage: The CA that signs it.
+        address: The host's advertised IP address.
+        now_unix_s: The wall clock.
+        endorsements: Cross-signed CA certificates from another manager, PEM.
+
+    Raises:
+        DrayError: The disk is full or broken.
+    """
+    files = layout.store_identity
+    key = _read_key(layout)
+    if key is None:
+        key = new_key()
+        layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_file(files.key, key_pem(key))
+    hosts = dict.fromkeys((address, LOOPBACK, "::1", "localhost", *_own_addresses()))
+    # Valid from no later than the previous one: etcd must work after a wrong clock is corrected.
+    old = _read_certificate(layout)
+    made_unix_s = min(now_unix_s, validity_of(old).made_unix_s) if old else now_unix_s
+    certificate = lineage.authority.certify(
+        key.public_key(),
+        Identity(IdentityKind.SCHEDULER, address),
+        made_unix_s,
+        valid_s=now_unix_s + CERTIFICATE_VALIDITY_S - made_unix_s,
+        hosts=tuple(hosts),
+    )
+    write_file(files.ca, lineage.pem)
+    known = certificate + lineage.endorsements + endorsements + old
+    write_file(files.cert, certificate + cross_signed_chain(lineage.authority, known))
+
+
+def renew_store_certificate(layout: Layout, now_unix_s: float) -> bool:
+    """Renew the certificate if less than a third of its validity is left; return if it was.
+
+    The CA certificate is renewed likewise; its key is kept, so existing trust is unaffected.
+
+    Raises:
+        FailedPrecondition: This host has no etcd certificate or CA.
+        DrayError: The disk is full or broken.
+    """
+    lineage = read_store_authority(layout)
+    try:
+        old = layout.store_identity.cert.read_bytes()
+        parsed = x509.load_pem_x509_certificate(old)
+        names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        address = str(names.get_values_for_type(x509.IPAddress)[0])
+    except (OSError, ValueError, x509.ExtensionNotFound, IndexError) as error:
+        raise FailedPrecondition(
+            f"{layout.store_identity.cert} is not a certificate of this machine's etcd"
+        ) from error
+    is_authority_due = _is_due(lineage.authority.pem, CA_VALIDITY_S, now_unix_s)
+    if is_authority_due:
+        lineage = dataclasses.replace(lineage, authority=lineage.authority.extended(now_unix_s))
+    if not is_authority_due and not _is_due(old, CERTIFICATE_VALIDITY_S, now_unix_s):
+        return False
+    issue_store_certificate(layout, lineage, address, now_unix_s)
+    return True
+
+
+def _is_due(certificate: bytes, validity_s: float, now_unix_s: float) -> bool:
+    return validity_of(certificate).ends_unix_s - now_unix_s < validity_s * RENEWAL_FRACTION
+
+
+def _read_certificate(layout: Layout) -> bytes:
+    """Return the local etcd's certificate chain, PEM; empty if it cannot be read."""
+    try:
+        chain = layout.store_identity.cert.read_bytes()
+        x509.load_pem_x509_certificates(chain)
+    except (OSError, ValueError):
+        return b""
+    return chain
+
+
+def _read_key(layout: Layout) -> PrivateKey | None:
+    """Return the key that the host's etcd has; None: it has none that can be read."""
+    try:
+        key = serialization.load_pem_private_key(layout.store_identity.key.read_bytes(), None)
+    except (OSError, ValueError, TypeError):
+        return None
+    return key if isinstance(key, PrivateKey) else None
+
+
+def _own_addresses() -> list[str]:
+    """Return this host's global IP addresses.
+
+    etcd rejects a peer whose source address is not in its certificate, and routing determines the
+    source address.
+    """
+    command = ("ip", "-j", "address", "show", "scope", "global")
+    try:
+        output = subprocess.run(
+            command, capture_output=True, timeout=IP_COMMAND_TIMEOUT_S, check=True
+        ).stdout
+        links = json.loads(output)
+    except (OSError, subprocess.SubprocessError, ValueError):
+        return []
+    addresses = [
+        info["local"] for link in links for info in link.get("addr_info", ()) if "local" in info
+    ]
+    return addresses[:OWN_ADDRESSES_MAX]

@@ -1,0 +1,116 @@
+"""Removes the local etcd member from the cluster, unless that would lose quorum."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Final
+from urllib.parse import urlsplit
+
+from dray.addresses import HostPort
+from dray.errors import DrayError, FailedPrecondition
+from dray.host.layout import Layout
+from dray.host.store.members import remove_member
+from dray.host.store.settings import client_url, read_member_identity
+from dray.ports import STORE_PORT
+from dray.superseded import read_superseded
+from dray.tls import Tls
+
+if TYPE_CHECKING:
+    from dray.scheduler.store.etcd.members import EtcdMember
+
+__all__ = ["LocalEtcdMember", "local_etcd_member"]
+
+_LAST_MANAGER_MESSAGE: Final = (
+    "this machine is the cluster's only manager: without it, the cluster ends"
+)
+
+
+class LocalEtcdMember:
+    """The local etcd member; implements `Store` of `dray.host.leaving`."""
+
+    def __init__(self, name: str, address: str, tls: Tls, managers: Iterable[str]) -> None:
+        """Identify the member.
+
+        Args:
+            name: Its etcd member name.
+            address: Its advertised IP address.
+            tls: A client certificate from etcd's CA.
+            managers: The addresses of the cluster's managers; may include this one.
+        """
+        self._name = name
+        self._address = address
+        self._tls = tls
+        self._others = sorted({*managers} - {address})
+
+    async def obstacle(self) -> str:
+        """Return why the cluster would not survive without this server; empty: it would.
+
+        More than half of the others have to run.
+        """
+        try:
+            members = await self._members((*self._others, self._address))
+        except DrayError as error:
+            return f"cannot tell whether the cluster can run without this machine: {error.message}"
+        if all(member.name != self._name for member in members):
+            return ""
+        others = [
+            str(urlsplit(member.peer_urls[0]).hostname)
+            for member in members
+            if member.name != self._name and not member.is_learner
+        ]
+        if not others:
+            return _LAST_MANAGER_MESSAGE
+        seen = await asyncio.gather(*(self._is_responding(address) for address in others))
+        if sum(seen) > len(others) // 2:
+            return ""
+        away = [address for address, runs in zip(others, seen, strict=True) if not runs]
+        return f"the cluster needs this machine while others are offline: {', '.join(away)}"
+
+    async def leave(self) -> None:
+        """Remove the member; it may be removed already.
+
+        Raises:
+            FailedPrecondition: It is the only member, or the others would lose quorum.
+            DrayError: etcd failed.
+        """
+        urls = ",".join(client_url(address) for address in (*self._others, self._address))
+        await asyncio.to_thread(remove_member, urls, self._tls, self._name, self._address)
+
+    async def _is_responding(self, address: str) -> bool:
+        try:
+            await self._members([address])
+        except DrayError:
+            return False
+        return True
+
+    async def _members(self, addresses: Sequence[str]) -> Sequence[EtcdMember]:
+        from dray.scheduler.store.etcd.members import EtcdMembers
+
+        api = EtcdMembers([HostPort(address, STORE_PORT) for address in addresses], self._tls)
+        try:
+            members = await api.list()
+        finally:
+            await api.close()
+        return members
+
+
+def local_etcd_member(layout: Layout, managers: Iterable[str]) -> LocalEtcdMember | None:
+    """Return this host's etcd; None: dray runs none here for the cluster. Blocks.
+
+    Args:
+        layout: The host's paths.
+        managers: Addresses of the cluster's managers.
+
+    Raises:
+        FailedPrecondition: Its settings or its certificate cannot be read.
+    """
+    file = layout.store_settings
+    if not file.exists() or not layout.store_identity.cert.exists():  # or it has left already
+        return None
+    if read_superseded(layout.store_data):  # a member with its name is another host's
+        return None
+    name, address = read_member_identity(layout)
+    if not name:
+        raise FailedPrecondition(f"{file} does not tell which member of etcd this machine is")
+    return LocalEtcdMember(name, address, layout.store_identity.read(), managers)

@@ -1,0 +1,187 @@
+"""Adds, promotes, moves and removes members of the managed etcd cluster.
+
+These are blocking wrappers around `dray.scheduler.store.etcd.members`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import shutil
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+from dray.addresses import parse_service_urls
+from dray.host.layout import Layout
+from dray.host.store.settings import peer_url
+from dray.tls import Tls
+
+if TYPE_CHECKING:
+    from dray.scheduler.store.etcd.members import EtcdMembers
+
+__all__ = [
+    "has_etcd_data",
+    "is_member",
+    "join_store",
+    "keep_earlier_copy",
+    "move_member",
+    "promote_member",
+    "remove_member",
+    "restore_set_aside_data",
+    "set_etcd_data_aside",
+]
+
+JOIN_TIMEOUT_S = 60.0
+PROMOTE_TIMEOUT_S = 300.0  # up to 2 GiB must be replicated first
+
+_T = TypeVar("_T")
+
+
+def has_etcd_data(layout: Layout) -> bool:
+    """Return whether the local etcd has ever been a member, that is, has a write-ahead log."""
+    return any((layout.store_data / "member/wal").glob("*.wal"))
+
+
+def set_etcd_data_aside(layout: Layout, verb: str) -> None:
+    """Rename the data directory of a removed member, so that etcd starts empty."""
+    if has_etcd_data(layout):
+        kept = _set_aside_path(layout, verb)
+        keep_earlier_copy(kept)
+        layout.store_data.rename(kept)
+
+
+def keep_earlier_copy(path: Path) -> None:
+    """Give a number to what an earlier command has set aside: it may be the only good copy."""
+    if path.exists():
+        numbered = (path.with_name(f"{path.name}-{number}") for number in itertools.count(1))
+        path.rename(next(candidate for candidate in numbered if not candidate.exists()))
+
+
+def restore_set_aside_data(layout: Layout, verb: str) -> None:
+    """Undo `set_etcd_data_aside` if the command was interrupted before new data was in place."""
+    kept = _set_aside_path(layout, verb)
+    if kept.exists() and not has_etcd_data(layout):
+        shutil.rmtree(layout.store_data, ignore_errors=True)
+        kept.rename(layout.store_data)
+
+
+def _set_aside_path(layout: Layout, verb: str) -> Path:
+    return layout.store_data.with_name(f"etcd.before-{verb}")
+
+
+def is_member(urls: str, tls: Tls, name: str) -> bool:
+    """Return whether the cluster's etcd has a member of this name.
+
+    Args:
+        urls: The client URLs of the other members.
+        tls: A client certificate from etcd's CA.
+        name: The member's name.
+
+    Raises:
+        DrayError: etcd failed.
+    """
+    members = _call_members_api(urls, tls, lambda members: members.list())
+    return any(member.name == name for member in members)
+
+
+def join_store(
+    urls: str,
+    tls: Tls,
+    name: str,
+    address: str,
+    *,
+    has_data: bool = False,
+    wait_s: float = JOIN_TIMEOUT_S,
+) -> str:
+    """Add the local etcd as a learner, and return its `initial-cluster` setting.
+
+    Pass that to `store_settings`, start etcd, then call `promote_member`. The call is idempotent.
+    If another host joins before etcd has started, etcd refuses to start: call this again for new
+    settings.
+
+    Args:
+        urls: The comma-separated client URLs of running members.
+        tls: A client certificate from etcd's CA.
+        name: This host's name.
+        address: Its advertised IP address.
+        has_data: The result of `has_etcd_data`. A former member without data joins as a new one.
+        wait_s: How long to wait for another host that is joining.
+
+    Raises:
+        AlreadyExists: Another host has the name.
+        FailedPrecondition: Other managers are down, one is still joining, or the data belongs to
+            another cluster.
+        DrayError: etcd failed.
+    """
+    url = peer_url(address)
+    cluster: str = _call_members_api(
+        urls, tls, lambda members: members.join(name, url, has_data=has_data, wait_s=wait_s)
+    )
+    return cluster
+
+
+def promote_member(urls: str, tls: Tls, address: str, *, wait_s: float = PROMOTE_TIMEOUT_S) -> None:
+    """Wait until a learner has caught up, and promote it to a voting member.
+
+    Args:
+        urls: The client URLs of the other members; a learner cannot serve this call.
+        tls: A client certificate from etcd's CA.
+        address: The learner's IP address.
+        wait_s: The timeout.
+
+    Raises:
+        NotFound: It is not a member.
+        DeadlineExceeded: It has not caught up in time.
+        DrayError: etcd failed.
+    """
+    url = peer_url(address)
+    _call_members_api(urls, tls, lambda members: members.promote(url, wait_s=wait_s))
+
+
+def remove_member(urls: str, tls: Tls, name: str, address: str = "") -> bool:
+    """Remove a host's etcd member; return whether it was a member.
+
+    Args:
+        urls: The client URLs of the other members.
+        tls: A client certificate from etcd's CA.
+        name: The host's name.
+        address: Its IP address, if known; this also finds a member that never started.
+
+    Raises:
+        FailedPrecondition: The others would lose quorum, or there are none.
+        DrayError: etcd failed.
+    """
+    url = peer_url(address) if address else ""
+    was_member: bool = _call_members_api(urls, tls, lambda members: members.remove(name, url))
+    return was_member
+
+
+def move_member(urls: str, tls: Tls, name: str, address: str) -> bool:
+    """Update a member's peer URL; return whether it changed.
+
+    Call this before etcd starts at the address, with new settings and a certificate for it.
+
+    Raises:
+        NotFound: There is no member of that name.
+        DrayError: etcd failed.
+    """
+    has_changed: bool = _call_members_api(
+        urls, tls, lambda members: members.move(name, peer_url(address))
+    )
+    return has_changed
+
+
+def _call_members_api(urls: str, tls: Tls, ask: Callable[[EtcdMembers], Awaitable[_T]]) -> _T:
+    from dray.scheduler.store.etcd.members import EtcdMembers
+
+    addresses = [url.address for url in parse_service_urls(urls)]
+
+    async def act() -> _T:
+        members = EtcdMembers(addresses, tls)
+        try:
+            return await ask(members)
+        finally:
+            await members.close()
+
+    return asyncio.run(act())

@@ -1,0 +1,206 @@
+"""Restores a cluster's etcd on this host from a backup.
+
+Everything is prepared in a staging directory and swapped in at the end. The old cluster's other
+etcd members are not part of the restored one and must join again.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import fcntl
+import json
+import os
+import secrets
+import shutil
+import subprocess
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from dray.atomic_files import write_file
+from dray.errors import FailedPrecondition, InvalidRequest
+from dray.host.layout import Layout
+from dray.host.store.backup import LENGTH_BYTES, key_files
+from dray.host.store.certificate import issue_store_certificate, read_store_authority
+from dray.host.store.encryption import Secret, decrypt_chunks
+from dray.host.store.generation import raise_generation, seen_generation
+from dray.host.store.members import keep_earlier_copy
+from dray.host.store.settings import peer_url, store_settings
+
+__all__ = ["RestoreResult", "restore", "restore_data"]
+
+RESTORE_TIMEOUT_S: Final = 1_800.0
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreResult:
+    """The result of a restore.
+
+    Attributes:
+        made_unix_s: When the backup was made.
+        generation: The cluster's new generation.
+        replaced: The directory with the host's previous keys and data; None if it had none.
+    """
+
+    made_unix_s: float
+    generation: int
+    replaced: Path | None
+
+
+def restore(
+    file: Path, secret: Secret, layout: Layout, *, name: str, address: str, now_unix_s: float
+) -> RestoreResult:
+    """Write keys, certificate, settings and data of this host's etcd from a backup.
+
+    It becomes the only server of its cluster, with the next generation: nodes follow it whatever
+    they have seen since the backup. Its daemons are not started.
+
+    Args:
+        file: The backup.
+        secret: Opens it: the passphrase, or keys.
+        layout: The host's paths.
+        name: The host's etcd member name.
+        address: Its advertised IP address.
+        now_unix_s: Wall clock.
+
+    Raises:
+        InvalidRequest: The file is no backup, is damaged, or was encrypted with another secret.
+        FailedPrecondition: etcd runs here, or a program is missing.
+        OSError: The disk is full, or the file cannot be read.
+    """
+    _refuse_running(layout)
+    home = layout.manager.resolve()  # it may be a link to another disk, and stays there
+    is_mount = home.is_mount()  # then its siblings are on another disk
+    replaced = home / "before-restore" if is_mount else home.with_name("manager.before-restore")
+    staging = Layout(home / "restore" if is_mount else home.with_name("restore"))
+    shutil.rmtree(staging.root, ignore_errors=True)
+    try:
+        staging.manager.mkdir(mode=0o700, parents=True)
+        snapshot = staging.manager / "snapshot.db"
+        made_unix_s = _unpack(file, secret, staging, snapshot)
+        restore_data(snapshot, staging, name, address)
+        snapshot.unlink()
+        issue_store_certificate(staging, read_store_authority(staging), address, now_unix_s)
+        generation = raise_generation(staging, name, seen_generation(layout))
+        has_old = home.exists()
+        if has_old:
+            keep_earlier_copy(replaced)
+        if is_mount:
+            _swap_contents(home, staging, replaced)
+        else:
+            if has_old:
+                home.rename(replaced)
+            staging.manager.rename(home)
+        older = replaced / layout.backups.name
+        if older.exists():  # one of them may be wanted next
+            older.rename(layout.backups)
+    finally:
+        shutil.rmtree(staging.root, ignore_errors=True)
+    layout.settings.mkdir(parents=True, exist_ok=True)
+    write_file(layout.store_settings, store_settings(layout, name, address).encode(), 0o644)
+    return RestoreResult(made_unix_s, generation, replaced if has_old else None)
+
+
+def _swap_contents(home: Path, staging: Layout, replaced: Path) -> None:
+    """Swap the contents of a mount point, which cannot be renamed itself."""
+    stay = {staging.root, home / "lost+found", *home.glob(f"{replaced.name}-*")}
+    old = [path for path in home.iterdir() if path not in stay]
+    replaced.mkdir(mode=0o700)
+    for path in old:
+        path.rename(replaced / path.name)
+    for path in list(staging.manager.iterdir()):
+        path.rename(home / path.name)
+
+
+def _refuse_running(layout: Layout) -> None:
+    """Refuse if etcd has its data open: it locks this file."""
+    try:
+        database = os.open(layout.store_data / "member/snap/db", os.O_RDWR | os.O_CLOEXEC)
+    except FileNotFoundError:
+        return
+    try:
+        fcntl.flock(database, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise FailedPrecondition(
+            "etcd is running on this machine",
+            hint="stop the schedulers and etcd on all machines first",
+        ) from None
+    finally:
+        os.close(database)
+
+
+def _unpack(file: Path, secret: Secret, layout: Layout, snapshot: Path) -> float:
+    """Write a backup's keys and snapshot; return when it was made."""
+    with file.open("rb") as sealed:
+        parts = decrypt_chunks(sealed, secret, str(file))
+        first = next(parts)
+        end = LENGTH_BYTES + int.from_bytes(first[:LENGTH_BYTES], "big")
+        made_unix_s, keys = _read_manifest(first[LENGTH_BYTES:end], file)
+        for name, path in key_files(layout).items():
+            if name not in keys:
+                raise InvalidRequest(f"{file} lacks {name}")
+            write_file(path, keys[name])
+        _write_snapshot(snapshot, first[end:], parts)
+    return made_unix_s
+
+
+def _read_manifest(text: bytes, file: Path) -> tuple[float, dict[str, bytes]]:
+    try:
+        manifest: Any = json.loads(text)
+        keys = {name: base64.b64decode(key) for name, key in manifest["keys"].items()}
+        return float(manifest["made_unix_s"]), keys
+    except (ValueError, KeyError, TypeError, AttributeError, binascii.Error) as error:
+        raise InvalidRequest(f"{file} was made by a newer release of dray") from error
+
+
+def _write_snapshot(path: Path, first: bytes, rest: Iterator[bytes]) -> None:
+    descriptor = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    with os.fdopen(descriptor, "wb") as file:
+        file.write(first)
+        file.writelines(rest)
+
+
+def restore_data(
+    snapshot: Path, layout: Layout, name: str, address: str, *, has_digest: bool = True
+) -> None:
+    """Create etcd's data directory from a snapshot, with this host as the only member.
+
+    Args:
+        snapshot: The snapshot, or the database of an etcd that does not run.
+        layout: Paths of the data.
+        name: The host's etcd member name.
+        address: Its advertised IP address.
+        has_digest: Snapshots end with a digest, databases do not.
+
+    Raises:
+        FailedPrecondition: A program is missing, or refuses.
+    """
+    # etcd 3.6 restores with etcdutl only; 3.4 has none.
+    program = shutil.which("etcdutl") or shutil.which("etcdctl")
+    if program is None:
+        raise FailedPrecondition(
+            "neither etcdutl nor etcdctl is installed on this machine",
+            hint="install it: apt install etcd-client",
+        )
+    url = peer_url(address)
+    # A new token, so that members of the old cluster do not accept this one as a peer.
+    options = {
+        "data-dir": str(layout.store_data),
+        "name": name,
+        "initial-cluster": f"{name}={url}",
+        "initial-advertise-peer-urls": url,
+        "initial-cluster-token": secrets.token_hex(8),
+    }
+    command = [program, "snapshot", "restore", str(snapshot)]
+    command += [f"--{option}={value}" for option, value in options.items()]
+    command += [] if has_digest else ["--skip-hash-check"]
+    result = subprocess.run(
+        command, capture_output=True, text=True, timeout=RESTORE_TIMEOUT_S, check=False
+    )
+    if result.returncode:
+        output = (result.stderr.strip() or result.stdout.strip()).splitlines()
+        raise FailedPrecondition(
+            f"{Path(program).name} failed: {output[-1] if output else 'silently'}"
+        )

@@ -1,0 +1,50 @@
+"""Rebuilds the local etcd's data as a single-member cluster, to recover from quorum loss."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from dray.host.layout import Layout
+from dray.host.store.generation import raise_generation, seen_generation
+from dray.host.store.members import set_etcd_data_aside
+from dray.host.store.restore import restore_data
+
+__all__ = ["make_single_member"]
+
+
+def make_single_member(layout: Layout, name: str, address: str) -> int:
+    """Rebuild etcd's data as a single-member cluster; return the cluster's new generation.
+
+    It is restored from the database file, like a backup. etcd's `force-new-cluster` keeps the log
+    instead, but drops the last entries that a killed member had not yet marked as committed. Their
+    effect is already in the database, so members that join later and replay the log would diverge
+    permanently.
+
+    Args:
+        layout: The host's paths; etcd must be stopped.
+        name: The etcd member's name.
+        address: Its advertised IP address.
+
+    Raises:
+        FailedPrecondition: A program is missing, or the data holds no cluster.
+        OSError: The disk is full or broken.
+    """
+    staging = Layout(layout.manager / "alone")  # on the disk that etcd's data are on
+    shutil.rmtree(staging.root, ignore_errors=True)
+    try:
+        staging.manager.mkdir(mode=0o700, parents=True)
+        for original, copy in zip(_identity(layout), _identity(staging), strict=True):
+            shutil.copy2(original, copy)
+        restore_data(layout.store_data / "member/snap/db", staging, name, address, has_digest=False)
+        generation = raise_generation(staging, name, seen_generation(layout))
+        set_etcd_data_aside(layout, "readdress")
+        staging.store_data.rename(layout.store_data)
+    finally:
+        shutil.rmtree(staging.root, ignore_errors=True)
+    return generation
+
+
+def _identity(layout: Layout) -> tuple[Path, Path, Path]:
+    files = layout.store_identity
+    return files.cert, files.key, files.ca

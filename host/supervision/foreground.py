@@ -1,0 +1,79 @@
+"""Runs this host's daemons under one foreground process, for `dray run` without systemd."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+from collections.abc import Callable
+from typing import Final
+
+from dray.errors import FailedPrecondition
+from dray.host.layout import Layout
+from dray.host.processes import take_lock
+from dray.host.supervision.control import listening, serve
+from dray.host.supervision.daemons import daemons_of
+from dray.host.supervision.services import control_socket, has_systemd
+from dray.host.supervision.supervisor import Supervisor
+
+__all__ = ["run_daemons"]
+
+NOT_IN_CLUSTER_MESSAGE: Final = "this machine is not in a cluster yet: `dray init` or `dray join`"
+
+
+async def run_daemons(layout: Layout, say: Callable[[str], None]) -> None:
+    """Run the configured daemons until cancelled, then stop them in order.
+
+    Raises:
+        FailedPrecondition: systemd or another `dray run` manages them.
+    """
+    lock = await asyncio.to_thread(_prepare, layout)
+    daemons = daemons_of(layout)
+    supervisor = Supervisor(daemons, layout.logs, say, random.Random())
+
+    async def answer(question: str) -> str:
+        verb, _, name = question.partition(" ")
+        if not any(daemon.name == name for daemon in daemons):
+            return ""  # a daemon of a later release
+        match verb:
+            case "has":
+                return name
+            case "start":
+                await supervisor.start(name)
+            case "stop":
+                await supervisor.stop(name)
+            case "restart":
+                await supervisor.restart(name)
+            case "failure":
+                return await supervisor.failure(name)
+        return ""
+
+    if not await asyncio.to_thread(lambda: any(daemon.settings.exists() for daemon in daemons)):
+        say(NOT_IN_CLUSTER_MESSAGE)
+    try:
+        async with listening(control_socket(layout)) as server, asyncio.TaskGroup() as group:
+            group.create_task(supervisor.follow(), name="follow")
+            group.create_task(serve(server, answer), name="control")
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    finally:
+        await supervisor.end()
+        os.close(lock)
+
+
+def _prepare(layout: Layout) -> int:
+    """Check that nothing else manages the daemons; take the lock and return its descriptor."""
+    if has_systemd(layout):
+        raise FailedPrecondition(
+            "systemd runs the daemons of this machine", hint="systemctl status 'dray-*'"
+        )
+    try:
+        layout.logs.mkdir(parents=True, exist_ok=True, mode=0o700)
+        lock = take_lock(control_socket(layout).with_suffix(".lock"))
+    except PermissionError as error:
+        raise FailedPrecondition(
+            f"{error.filename}: {error.strerror}", hint="run it as root"
+        ) from None
+    if lock is None:
+        raise FailedPrecondition("another `dray run` already runs the daemons of this machine")
+    return lock

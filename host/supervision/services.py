@@ -1,0 +1,244 @@
+"""Starts and stops this host's daemons, through systemd or through `dray run`."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Final, Protocol
+
+from dray.errors import FailedPrecondition
+from dray.host.core.units import STATE_PROPERTIES, is_unit_running, unit_text
+from dray.host.layout import Layout
+from dray.host.supervision.control import ask
+from dray.host.supervision.daemons import Daemon, daemons_of
+
+__all__ = [
+    "ForegroundServices",
+    "Services",
+    "Systemd",
+    "control_socket",
+    "detect_services",
+    "has_custom_api_unit",
+    "has_systemd",
+]
+
+LOG_LINES_SHOWN: Final = 15
+COMMAND_TIMEOUT_S: Final = 300.0  # a daemon may take 90 s to stop, the node even longer
+EXIT_NOT_LOADED: Final = 5  # exit status of `systemctl stop` for an unknown unit
+# A unit's boot dependencies are met by the time a user types a command. systemd would still wait
+# for them, on some hosts for two minutes, such as for an unplugged network card.
+IGNORE_DEPENDENCIES: Final = "--job-mode=ignore-dependencies"
+FIRST_SOCKET_FD: Final = 3  # the first descriptor that systemd passes: `sd_listen_fds`
+PACKAGED_UNITS: Final = Path(__file__).parents[1] / "units"
+# `dray run` keeps running through an upgrade. An older release exits, with all its daemons, when it
+# is asked to start one that it does not know.
+_ALWAYS_KNOWN: Final = frozenset({"etcd", "scheduler", "node"})
+
+
+class Services(Protocol):
+    """Controls this host's daemons: "etcd", "scheduler", "docker-api" and "node"."""
+
+    async def start(self, name: str) -> None:
+        """Start a daemon, now and at every boot; do not wait until it is ready."""
+
+    async def stop(self, name: str) -> None:
+        """Stop and disable a daemon, and wait until it has exited. It may not exist."""
+
+    async def restart(self, name: str) -> None:
+        """Restart a daemon."""
+
+    async def failure(self, name: str) -> str:
+        """Return the last lines of a daemon's log, for an error message; empty if it runs."""
+
+
+Call = Callable[..., Awaitable[tuple[int, str]]]
+"""Runs a command; returns its exit status and output, errors included."""
+
+
+async def _call(*command: str) -> tuple[int, str]:
+    process = await asyncio.create_subprocess_exec(
+        *command,
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+    )
+    try:
+        async with asyncio.timeout(COMMAND_TIMEOUT_S):
+            output, _ = await process.communicate()
+    except TimeoutError:
+        process.kill()
+        await process.wait()
+        return -1, f"no answer within {COMMAND_TIMEOUT_S:.0f} s"
+    return process.returncode or 0, output.decode(errors="replace").strip()
+
+
+class Systemd:
+    """The daemons as units of systemd."""
+
+    def __init__(self, layout: Layout, call: Call = _call) -> None:
+        """Use `call` to run systemd's commands."""
+        self._units = layout.root / "etc/systemd/system"
+        self._daemons = {daemon.name: daemon for daemon in daemons_of(layout)}
+        self._call = call
+
+    async def start(self, name: str) -> None:
+        """Install, enable and start a unit.
+
+        Raises:
+            FailedPrecondition: Its program is missing, systemd refuses, or the administrator has
+                written a unit of that name.
+        """
+        if name == "docker-api" and await asyncio.to_thread(has_custom_api_unit, self._units):
+            raise FailedPrecondition(
+                f"{self._units / _unit_name(name)} is not dray's own and is kept, so this machine "
+                "does not serve the Docker API of its cluster",
+                hint=f"rename yours, and run `{sys.executable} -P -m dray.cli.machine.packaged "
+                "complete`",
+            )
+        await asyncio.to_thread(self._install, self._daemons[name])
+        first, *_ = self._units_of(name)
+        await self._systemctl("daemon-reload")
+        await self._systemctl("enable", first)
+        await self._systemctl("start", IGNORE_DEPENDENCIES, first)
+
+    async def stop(self, name: str) -> None:
+        """Stop, disable and remove a unit.
+
+        Raises:
+            FailedPrecondition: systemd refuses.
+        """
+        if name == "docker-api" and await asyncio.to_thread(has_custom_api_unit, self._units):
+            return
+        units = self._units_of(name)
+        await self._systemctl("stop", *units, also=EXIT_NOT_LOADED)
+        files = [self._units / unit for unit in units]
+        if await asyncio.to_thread(files[0].exists):
+            await self._systemctl("disable", units[0])
+            for file in files:
+                await asyncio.to_thread(file.unlink, missing_ok=True)
+            await self._systemctl("daemon-reload")
+
+    async def restart(self, name: str) -> None:
+        """Restart a unit.
+
+        Raises:
+            FailedPrecondition: systemd refuses.
+        """
+        await self._systemctl("restart", IGNORE_DEPENDENCIES, _unit_name(name))
+
+    async def failure(self, name: str) -> str:
+        """Return the end of a unit's journal; an empty text if the unit runs."""
+        properties = ",".join(STATE_PROPERTIES)
+        _, state = await self._call(
+            "systemctl", "show", f"--property={properties}", _unit_name(name)
+        )
+        if is_unit_running(state, time.monotonic()):
+            return ""
+        options = ("--quiet", "--no-pager", "--output=cat", f"--lines={LOG_LINES_SHOWN}")
+        # The daemon's own output; else systemd's messages, such as a failure to execute it.
+        for selector in (f"_SYSTEMD_UNIT={_unit_name(name)}", f"--unit={_unit_name(name)}"):
+            _, lines = await self._call("journalctl", *options, selector)
+            if lines:
+                return lines
+        return f"{_unit_name(name)} does not run, and has no output"
+
+    def _units_of(self, name: str) -> tuple[str, ...]:
+        """Return a daemon's units; the first is what starts with the host."""
+        sockets = (f"dray-{name}.socket",) if self._daemons[name].sockets else ()
+        return (*sockets, _unit_name(name))
+
+    def _install(self, daemon: Daemon) -> None:
+        program = shutil.which(daemon.command[0])
+        if program is None:
+            raise FailedPrecondition(
+                f"there is no {daemon.command[0]} on this machine's PATH",
+                hint="install it: apt install etcd-server",
+            )
+        self._units.mkdir(parents=True, exist_ok=True)
+        *sockets, name = self._units_of(daemon.name)
+        command = (program, *daemon.command[1:])
+        if sockets:
+            numbers = range(FIRST_SOCKET_FD, FIRST_SOCKET_FD + len(daemon.sockets))
+            command = (*command, "--listeners", ",".join(map(str, numbers)))
+        (packaged,) = PACKAGED_UNITS.rglob(name)
+        (self._units / name).write_text(unit_text(packaged.read_text("utf-8"), command), "utf-8")
+        for socket_unit in sockets:
+            (packaged,) = PACKAGED_UNITS.rglob(socket_unit)
+            (self._units / socket_unit).write_text(packaged.read_text("utf-8"), "utf-8")
+
+    async def _systemctl(self, *words: str, also: int = 0) -> None:
+        status, output = await self._call("systemctl", "--quiet", *words)
+        if status not in (0, also):
+            raise FailedPrecondition(f"systemctl {' '.join(words)}: {output}")
+
+
+class ForegroundServices:
+    """Controls the daemons through `dray run`, on a host without systemd.
+
+    The settings files determine which daemons a host has, so no other state is kept.
+    """
+
+    def __init__(self, layout: Layout) -> None:
+        """Use the host's control socket."""
+        self._socket = control_socket(layout)
+
+    async def is_supervisor_running(self) -> bool:
+        """Return whether `dray run` runs on this host now."""
+        return await ask(self._socket, "") is not None
+
+    async def start(self, name: str) -> None:
+        """Let `dray run` start a daemon now; without it, or if it knows none, nothing happens."""
+        if await self._is_known(name):
+            await ask(self._socket, f"start {name}")
+
+    async def stop(self, name: str) -> None:
+        """Let `dray run` end a daemon until it is started, or its settings are recreated."""
+        await ask(self._socket, f"stop {name}")
+
+    async def restart(self, name: str) -> None:
+        """Let `dray run` end a daemon and start it again, if it knows it."""
+        if await self._is_known(name):
+            await ask(self._socket, f"restart {name}")
+
+    async def failure(self, name: str) -> str:
+        """Return the end of a daemon's log; an empty text if it runs."""
+        answer = await ask(self._socket, f"failure {name}")
+        return "nothing starts it on this machine: run `dray run`" if answer is None else answer
+
+    async def _is_known(self, name: str) -> bool:
+        return name in _ALWAYS_KNOWN or bool(await ask(self._socket, f"has {name}"))
+
+
+def detect_services(layout: Layout) -> Services:
+    """Return systemd's units where systemd is the init system, else what `dray run` runs."""
+    return Systemd(layout) if has_systemd(layout) else ForegroundServices(layout)
+
+
+def has_systemd(layout: Layout) -> bool:
+    """Return whether systemd is the init system."""
+    return (layout.root / "run/systemd/system").is_dir()
+
+
+def has_custom_api_unit(units: Path) -> bool:
+    """Return whether the Docker API's unit was written by hand, as an older manual advised.
+
+    Such a unit serves a socket that the user's containers have mounted.
+
+    Args:
+        units: The directory of the host's units.
+    """
+    file = units / _unit_name("docker-api")
+    return file.is_file() and "--listeners" not in file.read_text("utf-8", "replace")
+
+
+def control_socket(layout: Layout) -> Path:
+    """Return where `dray run` listens to other commands."""
+    return layout.root / "run/dray-run.sock"
+
+
+def _unit_name(name: str) -> str:
+    return f"dray-{name}.service"

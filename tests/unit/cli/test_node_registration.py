@@ -1,0 +1,93 @@
+"""A machine's node is changed through whichever access its own cluster accepts."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from dray.addresses import HostPort
+from dray.cli import node_registration as registry
+from dray.cli.context import Context
+from dray.cli.exit_status import UsageError
+from dray.cli.settings import CliSettings
+from dray.errors import NotFound, PermissionDenied, Unavailable
+from dray.tls import TlsFiles
+
+OWN, PERSONS = HostPort("192.0.2.1", 7400), HostPort("192.0.2.9", 7400)
+
+
+@dataclass
+class Node:
+    """What the daemon's files say."""
+
+    node_id: str = "node"
+    cluster_id: str = "ours"
+    schedulers: tuple[HostPort, ...] = (OWN,)
+    tls: TlsFiles | None = field(default_factory=lambda: TlsFiles(*map(Path, ("c", "k", "a"))))
+    is_insecure: bool = False
+
+
+class Cluster:
+    """A cluster that says who it is, and whether it lets the caller drain nodes."""
+
+    def __init__(self, cluster_id: str = "ours", refusal: Exception | None = None) -> None:
+        self._cluster_id = cluster_id
+        self._refusal = refusal
+
+    async def get_cluster_info(self) -> Any:
+        """Return its id."""
+        return SimpleNamespace(cluster=SimpleNamespace(cluster_id=self._cluster_id))
+
+    async def update_node(self, node: str, write: Any, **_: object) -> None:
+        """Refuse, or change nothing."""
+        assert write.dry_run
+        if self._refusal is not None:
+            raise self._refusal
+
+
+@pytest.mark.parametrize(
+    ("clusters", "tried"),
+    [
+        ({OWN: Cluster()}, [OWN]),
+        ({OWN: Cluster(refusal=NotFound("removed by an earlier run"))}, [OWN]),
+        ({OWN: Cluster(refusal=PermissionDenied("a node")), PERSONS: Cluster()}, [OWN, PERSONS]),
+        ({PERSONS: Cluster()}, [OWN, PERSONS]),
+        ({PERSONS: Cluster("theirs")}, [OWN, PERSONS, None]),
+        ({}, [OWN, PERSONS, None]),
+    ],
+    ids=["daemon's", "removed", "person's", "daemon's is away", "another cluster", "nobody"],
+)
+async def test_who_may_change_the_node(
+    clusters: dict[HostPort, Cluster],
+    tried: list[HostPort | None],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The daemon's own way goes first, and the person's context does not count there."""
+    seen: list[HostPort | None] = []
+
+    @contextlib.asynccontextmanager
+    async def connected(context: Context) -> AsyncIterator[Cluster]:
+        (host,) = context.settings.hosts
+        assert (context.settings.problem is None) == (host == OWN)
+        assert (context.settings.tls_cert is not None) == (host == OWN)
+        seen.append(host)
+        if host not in clusters:
+            raise Unavailable("nobody answers")
+        yield clusters[host]
+
+    monkeypatch.setattr(registry, "connected", connected)
+    settings = CliSettings(hosts=(PERSONS,), problem=UsageError("a context that is gone"))
+    context = Context(settings, io.StringIO(), io.StringIO())
+    async with registry.open_cluster_node(context, Node()) as found:
+        if found is None:
+            seen.append(None)
+    assert seen == tried
+    async with registry.open_cluster_node(context, Node(node_id="")) as found:
+        assert found is None

@@ -1,0 +1,71 @@
+"""A filter by name finds the containers of tasks that it would find in a Swarm."""
+
+from __future__ import annotations
+
+import json
+import re
+from urllib.parse import parse_qs, urlencode
+
+import pytest
+
+from dray.docker_api.core.container_names import with_task_names
+from dray.model import SlotKey
+from dray.node.agent.core.container_request import attempt_name
+from tests.builders import task_id
+
+SLOTS = {
+    "shop_web.1.x": SlotKey("shop", "web", 1),
+    "shop_web.12.x": SlotKey("shop", "web", 12),
+    "shop_web_admin.1.x": SlotKey("shop", "web_admin", 1),
+    "my_shop_Db.1.x": SlotKey("my_shop", "Db", 1),
+    "my_proxy.1.x": SlotKey("no-stack", "my_proxy", 1),
+}
+
+
+def asked(filters: object) -> dict[str, list[str]]:
+    """Return the query that the engine gets."""
+    query = urlencode({"all": "1", "filters": json.dumps(filters)})
+    return parse_qs(with_task_names(f"/v1.41/containers/json?{query}").partition("?")[2])
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("shop_web", "shop_web.", "shop_web.1", r"shop_web\.", r"shop_web\.1\.", "web", "_web"),
+        *("^shop_", "^/shop_web", "my_shop_Db", "^my_proxy", "^web", "other_web"),
+    ],
+)
+def test_the_same_tasks_as_in_a_swarm(name: str) -> None:
+    """A container of `docker compose` with a similar name is found no more often than before."""
+    patterns = json.loads(asked({"name": [name]})["filters"][0])["name"]
+
+    def matches(container: str, *patterns: str) -> bool:
+        return any(re.search(each, f"{s}{container}") for each in patterns for s in ("", "/"))
+
+    found = {
+        key for key, at in SLOTS.items() if matches(attempt_name(task_id(1), at, 1), *patterns)
+    }
+    assert found == {key for key in SLOTS if matches(key, name)}
+    assert matches("shop-web-1", *patterns) == matches("shop-web-1", name)
+
+
+def test_the_rest_of_the_query_stays() -> None:
+    """Filters come as lists or, from the `docker` command, as mappings."""
+    query = asked({"name": {"shop_web": True}, "status": {"running": True}})
+    assert query["all"] == ["1"]
+    assert json.loads(query["filters"][0])["status"] == {"running": True}
+
+
+@pytest.mark.parametrize(
+    "uri",
+    [
+        "/containers/json",
+        "/containers/json?filters={",
+        pytest.param("/containers/json?filters=" + "[" * 50_000, id="nested too deep"),
+        '/containers/json?filters={"name":["(a_b)+"]}',
+        '/images/json?filters={"name":["a_b"]}',
+    ],
+)
+def test_anything_else_goes_on_as_it_came(uri: str) -> None:
+    """Also what the engine will refuse."""
+    assert with_task_names(uri) == uri

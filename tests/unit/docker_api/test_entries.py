@@ -1,0 +1,74 @@
+"""Objects are found by the ids, names and filters that Docker's programs send."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from dray.docker_api.core.entries import Entry, find, parse_filters, select
+from dray.errors import InvalidRequest, NotFound
+
+WEB = Entry(
+    "abc1",
+    "shop_web",
+    {},
+    {"label": {"com.docker.stack.namespace": "shop", "a": ""}, "mode": "replicated"},
+)
+AGENT = Entry("abd2", "ops_agent", {}, {"label": {"a": "1"}, "mode": "global"})
+
+
+@pytest.mark.parametrize(
+    ("filters", "names"),
+    [
+        ({}, ["shop_web", "ops_agent"]),
+        ({"label": {"com.docker.stack.namespace=shop": True}}, ["shop_web"]),
+        ({"label": ["com.docker.stack.namespace"]}, ["shop_web"]),
+        ({"label": ["a"]}, ["shop_web", "ops_agent"]),
+        ({"label": ["a=1"]}, ["ops_agent"]),
+        ({"label": ["a", "com.docker.stack.namespace=ops"]}, []),
+        ({"name": ["shop"]}, ["shop_web"]),
+        ({"name": ["web"]}, []),
+        ({"name": ["shop", "ops"]}, ["shop_web", "ops_agent"]),
+        ({"id": ["ab"], "mode": ["global"]}, ["ops_agent"]),
+        ({"id": []}, ["shop_web", "ops_agent"]),
+    ],
+    ids=str,
+)
+def test_filters(filters: dict[str, object], names: list[str]) -> None:
+    """Several filters hold together, several values of one are a choice, but for labels."""
+    found = select("service", [WEB, AGENT], parse_filters(json.dumps(filters)))
+    assert [entry.name for entry in found] == names
+
+
+@pytest.mark.parametrize(
+    ("value", "is_found"),
+    [("shop", True), ("p_d", True), ("^shop_default$", True), ("^default", False), ("x", False)],
+)
+def test_networks_are_found_by_a_part_of_their_name(value: str, is_found: bool) -> None:
+    """`docker network ls --filter name=` looks anywhere in the name; ^ and $ are its ends."""
+    entry = Entry("n1", "shop_default", {}, {"scope": "swarm"})
+    assert bool(select("network", [entry], {"name": frozenset({value})})) is is_found
+
+
+@pytest.mark.parametrize("text", ["{", "[]", '{"a": 1}', '{"a": [1]}', '"a"'])
+def test_malformed_filters_are_refused(text: str) -> None:
+    """So is one that there is not."""
+    with pytest.raises(InvalidRequest):
+        parse_filters(text)
+    with pytest.raises(InvalidRequest):
+        select("service", [], {"nonsense": frozenset({"a"})})
+
+
+def test_one_object_is_found_by_id_name_or_the_beginning_of_an_id() -> None:
+    """A whole id or name wins; what could be several is refused."""
+    both = [WEB, AGENT]
+    assert find("service", both, "abc1") is WEB
+    assert find("service", both, "ops_agent") is AGENT
+    assert find("service", both, "abd") is AGENT
+    assert find("service", [WEB, Entry("x", "abc", {})], "abc").id == "x"
+    with pytest.raises(InvalidRequest):
+        find("service", both, "ab")
+    for term in ("", "web", "z"):
+        with pytest.raises(NotFound):
+            find("service", both, term)

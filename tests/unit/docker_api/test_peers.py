@@ -1,0 +1,25 @@
+"""The control groups of a process say which containers it is in."""
+
+from __future__ import annotations
+
+import pytest
+
+from dray.docker_api.peers import containers_in
+
+OUTER, INNER = "a" * 64, "b" * 64
+
+
+@pytest.mark.parametrize(
+    ("groups", "found"),
+    [
+        ("0::/init.scope\n", []),
+        (f"0::/system.slice/docker-{OUTER}.scope\n", [OUTER]),
+        (f"12:pids:/docker/{OUTER}\n11:memory:/docker/{OUTER}\n0::/\n", [OUTER]),
+        (f"0::/docker/{OUTER}/docker/{INNER}\n", [INNER, OUTER]),
+        (f"0::/machine.slice/libpod-{OUTER}.scope/container\n", [OUTER]),
+    ],
+    ids=["none", "systemd", "v1", "nested", "podman"],
+)
+def test_containers_of_a_process(groups: str, found: list[str]) -> None:
+    """The innermost comes first, each once."""
+    assert containers_in(groups) == found

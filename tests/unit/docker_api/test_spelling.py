@@ -1,0 +1,109 @@
+"""A service without a stack is told as it was sent: Terraform and Ansible compare the two."""
+
+from __future__ import annotations
+
+import copy
+from dataclasses import replace
+
+import pytest
+
+from dray.docker_api.core.answers.service_specs import service_spec
+from dray.docker_api.core.names import NO_STACK, ProjectNames, known_names
+from dray.docker_api.core.service_requests import changed_service, new_service
+from dray.docker_api.core.spelling import SPELLING_LABEL
+from dray.model import ConfigSpec, ProjectSpec, SecretSpec, UpdatePolicy
+
+PROJECT = ProjectSpec(
+    NO_STACK, configs=(ConfigSpec("page", "page"),), secrets=(SecretSpec("key", "key"),)
+)
+NAMES, KNOWN = ProjectNames.of(PROJECT), known_names([PROJECT])
+
+
+def sent(container=None, task=None, **top):
+    """Return a service as a program sends it."""
+    own = {"ContainerSpec": {"Image": "api:1", **(container or {})}, **(task or {})}
+    return {"Name": "api", "TaskTemplate": own, **top}
+
+
+def stored(spec):
+    """Return the service that dray keeps of it."""
+    return new_service("api", spec, NAMES, KNOWN).service
+
+
+def test_what_was_not_sent_is_not_told() -> None:
+    """Unless the defaults are asked for, as `docker service inspect` does."""
+    service = stored(sent())
+    assert service.labels == ()
+    told = service_spec(service, NAMES)
+    task = told["TaskTemplate"]
+    assert not {"UpdateConfig", "RollbackConfig"} & set(told)
+    assert "Privileges" not in task["ContainerSpec"]
+    assert "Window" not in task["RestartPolicy"]
+    assert task["Resources"] == {}
+    whole = service_spec(service, NAMES, with_defaults=True)
+    assert whole["UpdateConfig"]["Parallelism"] == whole["RollbackConfig"]["Parallelism"] == 1
+
+
+def test_a_default_that_was_sent_is_told() -> None:
+    """It is no other service for that."""
+    service = stored(sent(task={"RestartPolicy": {"Window": 0}}, UpdateConfig={"Parallelism": 1}))
+    told = service_spec(service, NAMES)
+    assert told["UpdateConfig"]["Parallelism"] == 1
+    assert told["TaskTemplate"]["RestartPolicy"]["Window"] == 0
+    assert ("RollbackConfig" in told, told["Labels"]) == (False, {})
+    assert replace(service, labels=()) == stored(sent())
+
+
+@pytest.mark.parametrize(
+    "constraint", ["node.labels.a==b", "node.labels.a == b", "node.Labels.a  != b"]
+)
+def test_a_constraint_is_told_letter_by_letter(constraint) -> None:
+    """Swarm keeps the text."""
+    placement = {"Constraints": [constraint, "node.role==manager"]}
+    told = service_spec(stored(sent(task={"Placement": placement})), NAMES)
+    assert told["TaskTemplate"]["Placement"] == placement
+
+
+@pytest.mark.parametrize(
+    ("kind", "source", "name"),
+    [
+        *(("Config", "page", name) for name in ("page", "/page", "other", "/etc/page")),
+        *(("Secret", "key", name) for name in ("key", "/run/secrets/key", "a/key", "/etc/key")),
+    ],
+)
+def test_so_is_the_name_of_a_file(kind, source, name) -> None:
+    """Absolute or not."""
+    file = {f"{kind}Name": source, "File": {"Name": name}}
+    told = service_spec(stored(sent({f"{kind}s": [file]})), NAMES)
+    assert told["TaskTemplate"]["ContainerSpec"][f"{kind}s"][0]["File"]["Name"] == name
+
+
+def test_what_is_sent_back_changes_nothing_and_another_spelling_no_task() -> None:
+    """The note follows what was sent last."""
+    service = stored(sent(task={"Placement": {"Constraints": ["node.role == manager"]}}))
+    told = service_spec(service, NAMES)
+    assert changed_service(service, copy.deepcopy(told), NAMES, KNOWN).service == service
+    told["TaskTemplate"]["Placement"]["Constraints"] = ["node.role==manager"]
+    assert changed_service(service, told, NAMES, KNOWN).service == replace(service, labels=())
+
+
+def test_a_note_never_hides_what_holds() -> None:
+    """The service may have been changed in another way than by this API."""
+    noted = stored(sent(task={"Placement": {"Constraints": ["node.role == manager"]}}))
+    other = stored(sent(task={"Placement": {"Constraints": ["node.role==worker"]}}))
+    service = replace(other, labels=noted.labels, update=UpdatePolicy(parallelism=3))
+    told = service_spec(service, NAMES)
+    assert told["TaskTemplate"]["Placement"]["Constraints"] == ["node.role==worker"]
+    assert told["UpdateConfig"]["Parallelism"] == 3
+
+
+@pytest.mark.parametrize(
+    "label",
+    ["", "no", "[]", '{"Constraints": 1}', '{"Constraints": [1]}', "[" * 5_000],
+    ids=lambda each: each[:20],
+)
+def test_a_label_that_is_no_note_is_passed_over(label) -> None:
+    """Anybody can write labels."""
+    service = stored(sent(task={"Placement": {"Constraints": ["node.role==manager"]}}))
+    spoiled = replace(service, labels=((SPELLING_LABEL, label),))
+    assert service_spec(spoiled, NAMES) == service_spec(service, NAMES)

@@ -1,0 +1,218 @@
+"""A machine leaves its cluster in an order that loses nothing, and may be told to again."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+
+from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
+from dray.host import leaving
+from dray.host.layout import Layout
+from dray.host.leaving import (
+    LeaveActions,
+    LeaveOptions,
+    NodeRegistration,
+    StoreMembership,
+    leave,
+)
+from dray.host.removal import existing_dray_paths, remove_files, unused_keep_directory
+from dray.host.settings_files import unit_variables
+
+ALL = [
+    *("drain", "remove", "leave the store"),
+    *("stop docker-api", "stop node", "stop scheduler", "stop etcd"),
+    *("clean up", "put back", "remove files"),
+]
+
+
+@pytest.fixture(autouse=True)
+def _no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Look for tasks again at once."""
+    monkeypatch.setattr(leaving, "POLL_INTERVAL_S", 0.0)
+
+
+@dataclass(frozen=True)
+class Done:
+    """What a clean-up has done."""
+
+    containers: int = 3
+    volumes: Sequence[str] = ()
+    volumes_removed: int = 0
+
+
+@dataclass
+class Machine:
+    """A machine with its cluster, which writes down what is done to it, and fails where told."""
+
+    fails_at: str = ""
+    staying: str = ""
+    last_manager: str = ""
+    moving: list[Sequence[str]] = field(default_factory=list)
+    did: list[str] = field(default_factory=list)
+    said: list[str] = field(default_factory=list)
+
+    def do(self, what: str) -> None:
+        """Write down one step, or fail in it."""
+        if what == self.fails_at:
+            raise Unavailable(f"{what} fails")
+        self.did.append(what)
+
+    async def stays(self) -> str:
+        """Return what the registry says."""
+        return self.staying
+
+    async def obstacle(self) -> str:
+        """Return what the store says."""
+        return self.last_manager
+
+    async def drain(self) -> None:
+        """Be drained."""
+        self.do("drain")
+
+    async def services(self) -> Sequence[str]:
+        """Return fewer tasks each time."""
+        return self.moving.pop(0) if self.moving else ()
+
+    async def remove(self) -> None:
+        """Be removed from the registry."""
+        self.do("remove")
+
+    async def leave(self) -> None:
+        """Leave the store."""
+        self.do("leave the store")
+
+    async def stop(self, name: str) -> None:
+        """End a daemon."""
+        self.do(f"stop {name}")
+
+    async def clean_up(self) -> Done:
+        """Remove containers and network."""
+        self.do("clean up")
+        return Done()
+
+    async def restore_engine_settings(self) -> str:
+        """Say that Docker's settings have changed since."""
+        self.do("put back")
+        return "daemon.json stays"
+
+    def parts(self, *, is_reached: bool = True) -> LeaveActions:
+        """Return it as `leave` takes it."""
+        registry: NodeRegistration | None = self if is_reached else None
+        store: StoreMembership = self
+        files = lambda: self.do("remove files")  # noqa: E731
+        return LeaveActions(
+            registry,
+            store,
+            self.stop,
+            self.clean_up,
+            self.restore_engine_settings,
+            files,
+            self.said.append,
+        )
+
+
+async def test_a_machine_leaves() -> None:
+    """Tasks first, files last; the person hears what it waits for."""
+    machine = Machine(moving=[["shop/web", "shop/db", "shop/web"]])
+    assert await leave(machine.parts(), LeaveOptions()) == Done()
+    assert machine.did == ALL
+    assert machine.said[0] == "waiting for 3 tasks (shop/db, shop/web) to move away"
+    assert machine.said[-1] == "daemon.json stays"
+
+
+@pytest.mark.parametrize("step", ALL)
+async def test_a_failed_step_is_where_it_goes_on(step: str) -> None:
+    """Nothing behind a failure is done; the same command then does all the rest."""
+    machine = Machine(fails_at=step)
+    with pytest.raises(Unavailable):
+        await leave(machine.parts(), LeaveOptions())
+    assert machine.did == ALL[: ALL.index(step)]
+    machine.fails_at = ""
+    machine.did.clear()
+    await leave(machine.parts(), LeaveOptions())
+    assert machine.did == ALL
+
+
+@pytest.mark.parametrize(
+    "machine",
+    [Machine(staying="1 task stays"), Machine(last_manager="it is the only manager")],
+    ids=["a task", "the cluster"],
+)
+async def test_who_is_needed_stays(machine: Machine) -> None:
+    """Nothing has changed then; with --force it leaves, and waits for nothing."""
+    with pytest.raises(FailedPrecondition, match="--force"):
+        await leave(machine.parts(), LeaveOptions())
+    assert machine.did == []
+    machine.fails_at = "leave the store"
+    await leave(machine.parts(), LeaveOptions(is_forced=True))
+    assert machine.did == [step for step in ALL if step not in ("drain", "leave the store")]
+    assert "etcd still counts this machine as a member: leave the store fails" in machine.said
+
+
+async def test_tasks_that_do_not_move() -> None:
+    """After the time limit the node stays drained, and whoever waited knows for what."""
+    machine = Machine(moving=[["shop/db"]] * 100)
+    with pytest.raises(DeadlineExceeded, match="still has 1 task \\(shop/db\\); it stays drained"):
+        await leave(machine.parts(), LeaveOptions(timeout_s=0.0))
+    assert machine.did == ["drain"]
+
+
+async def test_ctrl_c_leaves_the_node_drained() -> None:
+    """It says how to go on, and how to take that back."""
+    machine = Machine(moving=[["shop/db"]] * 100)
+    task = asyncio.create_task(leave(machine.parts(), LeaveOptions()))
+    while not machine.said:
+        await asyncio.sleep(0)
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+    assert machine.did == ["drain"]
+    assert "dray node activate" in machine.said[-1]
+
+
+async def test_nobody_answers() -> None:
+    """The rest is done all the same."""
+    machine = Machine()
+    await leave(machine.parts(is_reached=False), LeaveOptions())
+    assert machine.did == ALL[2:]
+
+
+def a_member(root: Path) -> Layout:
+    """Return a machine that the old quick start has set up, with somebody's file beside."""
+    layout = Layout(root)
+    for name in (
+        *("etc/dray/node.env", "etc/systemd/system/dray-node.service", "etc/hosts"),
+        *("var/lib/dray/node/identity.json", "var/lib/private/dray/scheduler/x"),
+        "etc/systemd/system/dray-node.service.d/override.conf",
+    ):
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(name)
+    (layout.data / "scheduler").symlink_to("../private/dray/scheduler")
+    return layout
+
+
+@pytest.mark.parametrize("keeps", [False, True], ids=["all goes", "data is kept"])
+def test_files_go(tmp_path: Path, keeps: bool) -> None:
+    """Those of dray, and no others; data that are kept are where no later cluster finds them."""
+    layout = a_member(tmp_path)
+    (layout.data.parent / "dray.kept").mkdir()
+    kept = unused_keep_directory(layout) if keeps else None
+    remove_files(layout, layout.node_data, kept)
+    remove_files(layout, layout.node_data, kept)
+    assert existing_dray_paths(layout) == []
+    left = {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()}
+    assert left == {"etc/hosts", *(["var/lib/dray.kept-2/node/identity.json"] if keeps else [])}
+
+
+def test_variables_of_a_unit(tmp_path: Path) -> None:
+    """As systemd reads them: comments and quotes do not count."""
+    file = tmp_path / "node.env"
+    assert unit_variables(file) == {}
+    file.write_text(
+        '# a comment=1\n\nDRAY_NODE_NAME="n1"\n DRAY_NODE_LABELS=disk=ssd\nnothing\n;x=1'
+    )
+    assert unit_variables(file) == {"DRAY_NODE_NAME": "n1", "DRAY_NODE_LABELS": "disk=ssd"}

@@ -1,0 +1,201 @@
+"""What a machine lacks, as people read it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.host.core.findings import report
+from dray.host.core.host_facts import (
+    EngineFacts,
+    EngineState,
+    HostFacts,
+    InitSystem,
+    KernelFacts,
+    SetupPlan,
+)
+from dray.host.core.requirements import check_requirements
+from dray.machine.core.packages import PACKAGES
+from dray.machine.core.ranges import HostRoute
+
+PROGRAMS = (*PACKAGES, "etcd")
+PLAN = SetupPlan(
+    "192.0.2.1",
+    programs=PROGRAMS,
+    ports=("7400/tcp", "7401/udp"),
+    ranges=("10.192.0.0/11", "10.224.0.0/16"),
+    own_interfaces=frozenset({"dray0"}),
+)
+MACHINE = HostFacts(
+    os_ids=("debian",),
+    services=InitSystem.SYSTEMD,
+    programs=frozenset({*PROGRAMS, "dockerd"}),
+    etcd_version="3.4.23",
+    engine=EngineFacts(EngineState.ANSWERS),
+    addresses=("127.0.0.1", "192.0.2.1"),
+    routes=(HostRoute("default", "eth0", False), HostRoute("192.0.2.0/24", "eth0")),
+    free_bytes=10**11,
+    is_clock_synchronized=True,
+    closed={"ufw": ()},
+)
+BARE = replace(MACHINE, programs=frozenset(), engine=EngineFacts(EngineState.AWAY, "no answer"))
+
+
+def said(machine: HostFacts, plan: SetupPlan = PLAN) -> str:
+    """Return the report."""
+    return report(check_requirements(machine, plan))
+
+
+def test_a_machine_in_order() -> None:
+    """Nothing is said of it."""
+    assert said(MACHINE) == ""
+
+
+@pytest.mark.parametrize(
+    ("ids", "command"),
+    [
+        (
+            ("ubuntu", "debian"),
+            "apt update && apt install iproute2 iptables kmod nftables etcd-server "
+            "docker.io && systemctl disable --now etcd",
+        ),
+        (
+            ("fedora",),
+            "dnf install iproute iptables-nft kmod nftables etcd moby-engine "
+            "&& systemctl enable --now docker",
+        ),
+        (
+            ("rocky", "rhel", "centos", "fedora"),
+            "dnf install iproute iptables-nft kmod nftables",
+        ),
+        (
+            ("manjaro", "arch"),
+            "pacman -S iproute2 iptables kmod nftables etcd docker "
+            "&& systemctl enable --now docker",
+        ),
+        (
+            ("opensuse-leap", "suse", "opensuse"),
+            "zypper install iproute2 iptables kmod nftables etcd docker "
+            "&& systemctl enable --now docker",
+        ),
+    ],
+    ids=lambda value: value[0] if isinstance(value, tuple) else "",
+)
+def test_one_command_installs_everything(ids: tuple[str, ...], command: str) -> None:
+    """With the names of this distribution, after a line for each program."""
+    lines = said(replace(BARE, os_ids=ids)).splitlines()
+    assert lines[-2:] == ["install what is missing:", f"  {command}"]
+    assert "problem  the program nft is missing" in lines
+    assert len(lines) == len(PROGRAMS) + 1 + 2
+
+
+def test_a_machine_without_systemd() -> None:
+    """Alpine starts services with OpenRC."""
+    alpine = replace(BARE, os_ids=("alpine",), services=InitSystem.OPENRC)
+    assert said(alpine).endswith("etcd docker && rc-update add docker && rc-service docker start")
+
+
+def test_an_unknown_distribution() -> None:
+    """What is missing is named, and where it is found if packages of it are rare."""
+    lines = said(replace(BARE, os_ids=())).splitlines()
+    assert "problem  the program ip is missing" in lines
+    assert lines[-1].startswith("problem  the Docker Engine is not installed (https://docs.docker")
+
+
+SINGLE_PROBLEMS = [
+    (replace(MACHINE, is_root=False), "problem  this needs root"),
+    (
+        replace(MACHINE, cluster_files=("/etc/dray/node.toml",)),
+        "problem  this machine belongs to a cluster already (/etc/dray/node.toml is there): "
+        "dray leave",
+    ),
+    (replace(MACHINE, etcd_version="3.3.25"), "problem  etcd 3.3.25 is too old"),
+    (
+        replace(MACHINE, missing_requirements=("psutil>=7.0",), python="/opt/dray/bin/python"),
+        "problem  this installation of dray lacks Python packages that its daemons need: "
+        "/opt/dray/bin/python -m pip install 'psutil>=7.0'",
+    ),
+    (
+        replace(MACHINE, engine=EngineFacts(EngineState.AWAY, "no Docker Engine answers")),
+        "problem  no Docker Engine answers: systemctl enable --now docker",
+    ),
+    (
+        replace(MACHINE, engine=EngineFacts(EngineState.SILENT, "it does not answer within 5 s")),
+        "problem  it does not answer within 5 s: systemctl restart docker",
+    ),
+    (
+        replace(MACHINE, engine=EngineFacts(EngineState.UNFIT, "it is too old")),
+        "problem  it is too old",
+    ),
+    (
+        replace(MACHINE, engine=EngineFacts(EngineState.ANSWERS, info={"BuildahVersion": "1"})),
+        "problem  Podman answers instead of the Docker Engine",
+    ),
+    (
+        replace(
+            MACHINE,
+            engine=EngineFacts(EngineState.ANSWERS, info={"SecurityOptions": ["name=rootless"]}),
+        ),
+        "problem  the Docker Engine runs rootless",
+    ),
+    (
+        replace(MACHINE, engine=EngineFacts(EngineState.ANSWERS, later=(("it ends", "keep it"),))),
+        "warning  it ends: keep it",
+    ),
+    (
+        replace(MACHINE, kernel=KernelFacts("6.1", refusal="Operation not permitted")),
+        "problem  root cannot set up networks on this machine, as in an unprivileged "
+        "container: Operation",
+    ),
+    (
+        replace(MACHINE, kernel=KernelFacts("6.1", ("VXLAN (Unknown device type)", "bridges"))),
+        "problem  the kernel 6.1 lacks VXLAN (Unknown device type), bridges",
+    ),
+    (
+        replace(MACHINE, kernel=KernelFacts("6.1", ("VXLAN",), is_replaced=True)),
+        "problem  the kernel 6.1 lacks VXLAN: its modules are no longer on the disk, as "
+        "after an upgrade of the kernel: reboot",
+    ),
+    (replace(MACHINE, free_bytes=10**8), "problem  /var/lib/dray has 0.1 GB of free disk"),
+    (replace(MACHINE, free_bytes=2 * 10**9), "warning  /var/lib/dray has 2.0 GB of free disk"),
+    (
+        replace(MACHINE, is_clock_synchronized=False, has_time_service=True),
+        "warning  the clock is not synchronised; certificates fail when the clocks of "
+        "machines disagree: timedatectl set-ntp true",
+    ),
+]
+
+
+@pytest.mark.parametrize(("machine", "line"), SINGLE_PROBLEMS)
+def test_one_thing_is_wrong(machine: HostFacts, line: str) -> None:
+    """It is said in one line, with the command that mends it if there is one."""
+    (found,) = said(machine).splitlines()
+    assert found.startswith(line)
+
+
+def test_packages_beside_programs() -> None:
+    """The kernel's missing modules and a time service are in the same command."""
+    machine = replace(
+        MACHINE,
+        os_ids=("ubuntu", "debian"),
+        kernel=KernelFacts("6.8.0-9-raspi", ("VXLAN",)),
+        is_clock_synchronized=False,
+    )
+    command = "apt update && apt install linux-modules-extra-6.8.0-9-raspi chrony"
+    assert said(machine).endswith(f"\n  {command}")
+
+
+def test_a_try_that_goes_on() -> None:
+    """After a failure neither the files nor the daemons of the first try are in the way."""
+    machine = replace(
+        MACHINE,
+        cluster_files=("/etc/dray/node.toml",),
+        holders={"7400/tcp": "dray scheduler run (process 7)", "7401/udp": "nginx (process 8)"},
+        own_ports=frozenset({"7400/tcp"}),
+    )
+    assert said(machine, replace(PLAN, is_resumed=True)) == (
+        "problem  port 7401/udp is in use by nginx (process 8), and dray needs it"
+    )
+    other = replace(machine, cluster_files=())  # a daemon that somebody started by hand
+    assert "port 7400/tcp is in use by dray scheduler run (process 7)" in said(other)

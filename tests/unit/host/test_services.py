@@ -1,0 +1,141 @@
+"""systemd is told to start, end and remove the units of this machine."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from pathlib import Path
+
+import pytest
+
+from dray.errors import FailedPrecondition
+from dray.host.layout import Layout
+from dray.host.packaged import complete
+from dray.host.removal import existing_dray_paths
+from dray.host.supervision.services import (
+    IGNORE_DEPENDENCIES,
+    ForegroundServices,
+    Systemd,
+    detect_services,
+)
+
+
+class Calls:
+    """Commands of systemd, which answer what a test says."""
+
+    def __init__(self) -> None:
+        self.made: list[str] = []
+        self.answers: dict[str, tuple[int, str]] = {}
+
+    async def call(self, *command: str) -> tuple[int, str]:
+        """Note a command, and answer it."""
+        text = " ".join(command).replace("systemctl --quiet ", "")
+        self.made.append(text)
+        found = (answer for begin, answer in self.answers.items() if text.startswith(begin))
+        return next(found, (0, ""))
+
+
+def test_systemd_is_used_where_it_is_the_init_system(tmp_path: Path) -> None:
+    """Its folder in /run says so, as for `sd_booted`."""
+    assert isinstance(detect_services(Layout(tmp_path)), ForegroundServices)
+    (tmp_path / "run/systemd/system").mkdir(parents=True)
+    assert isinstance(detect_services(Layout(tmp_path)), Systemd)
+
+
+async def test_a_unit_comes_and_goes(tmp_path: Path) -> None:
+    """It is written before systemd hears of it, and nothing stays of it."""
+    calls = Calls()
+    services = Systemd(Layout(tmp_path), calls.call)
+    await services.start("scheduler")
+    unit = "dray-scheduler.service"
+    assert calls.made == ["daemon-reload", f"enable {unit}", f"start {IGNORE_DEPENDENCIES} {unit}"]
+    file = tmp_path / "etc/systemd/system" / unit
+    text = await asyncio.to_thread(file.read_text)
+    settings = tmp_path / "etc/dray/scheduler.toml"
+    started = f"ExecStart={sys.executable} -P -m dray.cli scheduler run --config {settings}\n"
+    assert started in text
+    calls.made.clear()
+    await services.stop("scheduler")
+    assert calls.made == [f"stop {unit}", f"disable {unit}", "daemon-reload"]
+    assert not await asyncio.to_thread(file.exists)
+
+
+async def test_a_daemon_that_starts_when_asked_has_a_socket(tmp_path: Path) -> None:
+    """Systemd opens it with the machine, and keeps it while the daemon ends and starts."""
+    calls = Calls()
+    services = Systemd(Layout(tmp_path), calls.call)
+    await services.start("docker-api")
+    units = ["dray-docker-api.socket", "dray-docker-api.service"]
+    assert calls.made == [
+        "daemon-reload",
+        f"enable {units[0]}",
+        f"start {IGNORE_DEPENDENCIES} {units[0]}",
+    ]
+    files = [tmp_path / "etc/systemd/system" / unit for unit in units]
+    text = await asyncio.to_thread(files[1].read_text)
+    assert "docker-api --config" in text
+    assert "--listeners 3,4\n" in text
+    calls.made.clear()
+    await services.restart("docker-api")
+    assert calls.made == [f"restart {IGNORE_DEPENDENCIES} {units[1]}"]
+    calls.made.clear()
+    await services.stop("docker-api")
+    assert calls.made == [f"stop {' '.join(units)}", f"disable {units[0]}", "daemon-reload"]
+    assert not await asyncio.to_thread(lambda: any(file.exists() for file in files))
+
+
+async def test_a_unit_that_somebody_has_written_stays(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The manual once had people write one of that name, for a socket that Traefik has mounted."""
+    layout, calls = Layout(tmp_path), Calls()
+    file = tmp_path / "etc/systemd/system/dray-docker-api.service"
+    text = (
+        "[Service]\nExecStart=/usr/local/bin/dray docker-api --socket /run/dray-api/docker.sock\n"
+    )
+    await asyncio.to_thread(file.parent.mkdir, parents=True)
+    await asyncio.to_thread(file.write_text, text)
+    services = Systemd(layout, calls.call)
+    with pytest.raises(FailedPrecondition, match=r"dray-docker-api\.service is not dray's own"):
+        await services.start("docker-api")
+    await services.stop("docker-api")
+    assert calls.made == []
+    assert await asyncio.to_thread(existing_dray_paths, layout) == []
+    for path in (layout.node_settings, tmp_path / "run/systemd/system/x"):
+        await asyncio.to_thread(path.parent.mkdir, parents=True)
+        await asyncio.to_thread(path.touch)
+    await complete(layout)  # an upgrade, which goes on
+    assert "rename yours" in capsys.readouterr().err
+    assert await asyncio.to_thread(file.read_text) == text
+
+
+async def test_what_never_was_can_be_stopped(tmp_path: Path) -> None:
+    """A machine that is taken out of a cluster may lack any daemon."""
+    calls = Calls()
+    calls.answers["stop"] = (5, "Unit dray-etcd.service not loaded.")
+    await Systemd(Layout(tmp_path), calls.call).stop("etcd")
+    assert calls.made == ["stop dray-etcd.service"]
+
+
+async def test_what_systemd_refuses_is_said(tmp_path: Path) -> None:
+    """With its own words."""
+    calls = Calls()
+    calls.answers["restart"] = (1, "Access denied")
+    with pytest.raises(FailedPrecondition, match=r"restart .* dray-node\.service: Access denied"):
+        await Systemd(Layout(tmp_path), calls.call).restart("node")
+
+
+async def test_why_a_unit_does_not_run(tmp_path: Path) -> None:
+    """The end of its journal says it; of one that runs there is nothing to say."""
+    calls = Calls()
+    calls.answers["journalctl --quiet --no-pager --output=cat --lines=15 --unit"] = (0, "no python")
+    calls.answers["systemctl show"] = (0, "ActiveState=activating\nNRestarts=4")
+    services = Systemd(Layout(tmp_path), calls.call)
+    assert await services.failure("node") == "no python"
+    calls.answers["journalctl --quiet --no-pager --output=cat --lines=15 _SYS"] = (
+        0,
+        "no such port",
+    )
+    assert await services.failure("node") == "no such port"
+    calls.answers["systemctl show"] = (0, "ActiveState=active\nNRestarts=0")
+    assert await services.failure("node") == ""

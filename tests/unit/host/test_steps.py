@@ -1,0 +1,90 @@
+"""A daemon starts again whenever it may run with older settings than those that are there."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from dray.errors import FailedPrecondition
+from dray.host.layout import Layout
+from dray.host.steps import HostOptions, SetupSteps
+
+
+class Daemons:
+    """Notes what is done to the machine's daemons; `broken_at` is a call that fails once."""
+
+    def __init__(self) -> None:
+        self.calls: list[str] = []
+        self.broken_at = ""
+        self.refused = ""
+
+    def _call(self, what: str) -> None:
+        self.calls.append(what)
+        if what == self.refused:
+            raise FailedPrecondition("not here")
+        if what == self.broken_at:
+            self.broken_at = ""
+            raise KeyboardInterrupt
+
+    async def start(self, name: str) -> None:
+        """Start one."""
+        self._call(f"start {name}")
+
+    async def stop(self, name: str) -> None:
+        """End one."""
+        self._call(f"stop {name}")
+
+    async def restart(self, name: str) -> None:
+        """Restart one."""
+        self._call(f"restart {name}")
+
+    async def failure(self, _: str) -> str:
+        """All run."""
+        return ""
+
+
+@pytest.mark.parametrize("name", ["node", "etcd"])
+@pytest.mark.parametrize("broken_at", ["start", "restart"])
+async def test_a_command_that_was_broken_off_restarts_the_daemon(
+    tmp_path: Path, name: str, broken_at: str
+) -> None:
+    """The second try finds its settings written, and a daemon that has not read them."""
+    daemons = Daemons()
+    steps = SetupSteps(Layout(tmp_path), daemons, pytest.fail)
+
+    async def run(address: str) -> list[str]:
+        daemons.calls.clear()
+        if name == "node":
+            await steps.start_node("join", HostOptions("n1"), address, ["192.0.2.9:7400"])
+        else:
+            await steps.start_store(f"address: {address}\n")
+        return [each for each in daemons.calls if each.endswith(f" {name}")]
+
+    both = [f"start {name}", f"restart {name}"]
+    assert await run("192.0.2.1") == both[:1]
+    assert await run("192.0.2.1") == both[:1], "nothing has changed"
+    daemons.broken_at = f"{broken_at} {name}"
+    with pytest.raises(KeyboardInterrupt):
+        await run("192.0.2.2")
+    assert await run("192.0.2.2") == both
+    assert await run("192.0.2.2") == both[:1]
+
+
+async def test_dockers_api_follows_the_nodes_settings(tmp_path: Path) -> None:
+    """It has read them, and a machine that does not serve it is a node all the same."""
+    daemons, said = Daemons(), list[str]()
+    steps = SetupSteps(Layout(tmp_path), daemons, said.append)
+
+    async def restarted(address: str) -> bool:
+        daemons.calls.clear()
+        await steps.start_node("join", HostOptions("n1"), address, [f"{address}:7400"])
+        assert "start node" in daemons.calls
+        return "restart docker-api" in daemons.calls
+
+    await restarted("192.0.2.1")
+    assert not await restarted("192.0.2.1")
+    assert await restarted("192.0.2.2")
+    daemons.refused = "start docker-api"
+    assert not await restarted("192.0.2.3")
+    assert said == ["warning: not here"]

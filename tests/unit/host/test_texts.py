@@ -1,0 +1,81 @@
+"""Units and the Docker Engine's settings of a machine say what they should."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from dray.host.core.engine_settings import (
+    is_unedited_since,
+    live_restore_obstacle,
+    with_live_restore,
+)
+from dray.host.core.units import is_unit_running, unit_text
+
+PACKAGED = (
+    "[Unit]\n[Service]\nDynamicUser=yes\nExecStart=/opt/dray/bin/dray x run\nRestart=always\n"
+)
+
+
+def test_a_unit_starts_the_command_that_it_is_given() -> None:
+    """Its program may lie anywhere; blanks and percent signs mean themselves."""
+    text = unit_text(PACKAGED, ("/srv/my dray/100%/python", "-m", "dray.cli"))
+    assert text.splitlines() == [
+        "[Unit]",
+        "ConditionFileIsExecutable=/srv/my dray/100%%/python",
+        "[Service]",
+        'ExecStart="/srv/my dray/100%%/python" -m dray.cli',
+        "Restart=always",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("state", "restarts", "since_s", "expected"),
+    [
+        ("active", 0, 99.0, True),
+        ("active", 3, 99.0, False),
+        ("active", 3, 50.0, True),
+        ("activating", 3, 50.0, False),
+        ("failed", 0, 50.0, False),
+    ],
+    ids=["just started", "ends again and again", "long ago", "waits for its restart", "failed"],
+)
+def test_whether_a_unit_runs(state: str, restarts: int, since_s: float, expected: bool) -> None:
+    """One that systemd has just started again does not count yet."""
+    properties = (
+        f"ActiveState={state}\nNRestarts={restarts}\n"
+        f"ActiveEnterTimestampMonotonic={since_s * 1e6:.0f}\n"
+    )
+    assert is_unit_running(properties, 100.0) is expected
+
+
+def test_a_unit_that_there_is_not_does_not_run() -> None:
+    """What systemd says of it has no times."""
+    assert not is_unit_running("ActiveState=inactive\nActiveEnterTimestampMonotonic=\n", 100.0)
+    assert not is_unit_running("", 100.0)
+
+
+@pytest.mark.parametrize("before", ["", " \n", '{"log-driver": "local"}', "{}"])
+def test_live_restore_is_added_to_what_there_is(before: str) -> None:
+    """Other settings stay, and it is seen later that nothing else has changed."""
+    assert live_restore_obstacle(before) == ""
+    now = with_live_restore(before)
+    assert json.loads(now) == json.loads(before.strip() or "{}") | {"live-restore": True}
+    assert with_live_restore(now) == now
+    assert is_unedited_since(before, now)
+    assert not is_unedited_since(before, now.replace("{", '{"debug": true,'))
+    assert not is_unedited_since(before, "")
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("{", "is not a JSON object"),
+        ("[]", "is not a JSON object"),
+        ('{"live-restore": false}', "switches live-restore off"),
+    ],
+)
+def test_what_somebody_wrote_into_the_engines_settings_is_respected(text: str, reason: str) -> None:
+    """A file that cannot be read, or that says no, is left alone."""
+    assert live_restore_obstacle(text) == reason

@@ -1,0 +1,89 @@
+"""What waits for a cluster's machines bears a while in which etcd or a scheduler is silent."""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import json
+import ssl
+from io import BytesIO
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from dray.access.authority import Authority
+from dray.clock import SystemClock
+from dray.errors import DeadlineExceeded, Unavailable
+from dray.host import readdressing, setup
+from dray.host.layout import Layout
+from dray.host.store import address
+from dray.host.supervision.services import ForegroundServices
+from dray.model import NodeCondition
+from dray.tls import Tls
+from tests.builders import CLUSTER_ID, a_node
+
+
+class Clock(SystemClock):
+    """One that does not wait."""
+
+    async def sleep(self, delay_s: float) -> None:
+        """Let others run."""
+
+
+class Client:
+    """A client whose calls fail at first."""
+
+    def __init__(self, *_: object, **__: object) -> None:
+        self.failures = [DeadlineExceeded("no answer within 3 s"), Unavailable("etcd is away")]
+
+    async def __aenter__(self) -> Client:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        pass
+
+    async def list_nodes(self) -> object:
+        """Fail, or say that all are there."""
+        if self.failures:
+            raise self.failures.pop()
+        return SimpleNamespace(
+            nodes=[SimpleNamespace(condition=NodeCondition.READY, record=a_node(1))]
+        )
+
+
+def test_a_slow_scheduler_ends_no_dray_secure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its etcd gets another server meanwhile, and its calls take longer than they may."""
+    layout, said = Layout(tmp_path), list[str]()
+    own = setup.Setup(layout, ForegroundServices(layout), said.append)
+    own._steps.clock = Clock()
+    monkeypatch.setattr(setup, "Client", Client)
+    authority = Authority.new(0.0).key.public_key()
+    made = setup.CreatedCluster(CLUSTER_ID, "192.0.2.1", Tls(b"", b"", b""), authority)
+    assert asyncio.run(own.wait_for_rejoined_nodes(made)) == ()
+    assert said == ["1 of 1 machines have certificates"]
+
+
+def test_an_etcd_server_that_has_not_started_has_no_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another machine was joining when all got new addresses."""
+    members = [{"name": "n1", "peerURLs": ["https://192.0.2.1:7405"]}, {"peerURLs": ["https://x"]}]
+    answering = SimpleNamespace(
+        request=lambda *_: None,
+        getresponse=lambda: BytesIO(json.dumps(members).encode()),
+        close=lambda: None,
+    )
+    context = SimpleNamespace(load_cert_chain=lambda *_: None)
+    monkeypatch.setattr(ssl, "create_default_context", lambda **_: context)
+    monkeypatch.setattr(http.client, "HTTPSConnection", lambda *_, **__: answering)
+    found = address._stored_members(Layout(tmp_path), "127.0.0.1")
+    assert found == {"n1": ("https://192.0.2.1:7405",)}
+
+
+def test_an_address_that_can_be_bound_is_not_always_the_machines() -> None:
+    """Linux lets programs bind all of 127.0.0.0/8, and others where it is told to."""
+    assert readdressing._is_here("127.0.0.1")
+    assert not readdressing._is_here("127.0.0.77")
