@@ -51,6 +51,7 @@ from dray.views import (
 
 __all__ = [
     "GRANT_S",
+    "REBOOTED_REASON",
     "AssignmentPush",
     "AssignmentResult",
     "AttemptReports",
@@ -91,6 +92,8 @@ __all__ = [
 ]
 
 GRANT_S: Final = 10.0  # lease duration of a singleton, from the node's request
+REBOOTED_REASON: Final = "the node has rebooted; waiting for the Docker Engine"
+"""Marks an attempt that is still reported as running, since only the engine can end it."""
 
 
 class GoodbyeKind(enum.Enum):

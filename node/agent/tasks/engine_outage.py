@@ -17,6 +17,7 @@ from dray.names import TaskId
 from dray.node.agent.core.task import ContainerStopped
 from dray.node.agent.tasks.task_table import Correction, Signal, TaskTable
 from dray.node.runtime.interface import Runtime
+from dray.node_messages import REBOOTED_REASON
 
 __all__ = ["EngineOutage"]
 
@@ -26,9 +27,7 @@ _EXITED: Final = Correction(
     Health.UNHEALTHY, "its process has exited, and the Docker Engine does not respond"
 )
 # Not UNHEALTHY: the reboot of a node is no failure of an update.
-_REBOOTED: Final = Correction(
-    Health.STARTING, "the node has rebooted; waiting for the Docker Engine"
-)
+_REBOOTED: Final = Correction(Health.STARTING, REBOOTED_REASON)
 
 
 class EngineOutage:

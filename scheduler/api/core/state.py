@@ -39,7 +39,7 @@ from dray.model import (
     TaskUsage,
 )
 from dray.names import NodeId, TaskId
-from dray.node_messages import PullProgress
+from dray.node_messages import REBOOTED_REASON, PullProgress
 from dray.scheduler.api.core.canary import canary_message, canary_status, traffic_percent
 from dray.scheduler.api.core.drain_blockers import drain_blockers
 from dray.scheduler.api.core.interfaces import LeaderState
@@ -685,6 +685,8 @@ def _slot_number(slot: AssignedTask | SlotKey) -> int:
 def _state_of(report: AttemptReport) -> SlotState:
     """Return the state of a slot by the newest attempt of its task."""
     match report.state:
+        case AttemptState.RUNNING if report.reason == REBOOTED_REASON:
+            return SlotState.STARTING
         case AttemptState.RUNNING:
             is_unhealthy = report.health is Health.UNHEALTHY
             return SlotState.UNHEALTHY if is_unhealthy else SlotState.RUNNING

@@ -31,6 +31,7 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.node.agent.core import task as machine
+from dray.node_messages import REBOOTED_REASON
 from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.state import State
 from dray.scheduler.api.core.task_history import task_history
@@ -289,3 +290,11 @@ def test_a_service_says_that_it_waits_for_its_failover_delay() -> None:
     memory = replace(state.memory, notes={note.subject: note.message})
     problems = replace(state, memory=memory).service(worker.record).problems
     assert "not replaced before" in problems[0]  # `up` prints the first one while it waits
+
+
+def test_a_task_of_a_rebooted_node_is_not_shown_as_running() -> None:
+    """Its stored attempt is running until the engine has been asked, but no container is."""
+    worker = Worker()
+    assert "1 running" in slots_text(worker.service().slots)
+    worker.task = replace(worker.task, health=Health.STARTING, reason=REBOOTED_REASON)
+    assert "1 starting" in slots_text(worker.service().slots)
