@@ -29,7 +29,7 @@ class Context:
 
     def show(self, view: View) -> None:
         """Write a result in the format that was asked for, by default a table."""
-        from dray.cli.screen.render import show
+        from dray.cli.console.render import show
 
         chosen = self.settings.output_format or OutputFormat.TABLE
         environment = dict(self.settings.environment)

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.screen.status_line import StatusLine
+from dray.cli.console.status_line import StatusLine
 from dray.cli.views.log_lines import LinePrinter
 from dray.errors import DrayError, FailedPrecondition
 from dray.views import LogLine, LogPositions, LogQuery, LogStream, SlotState, WatchKind

@@ -2,10 +2,13 @@
 
 The table names modules by pattern, also ones that do not exist yet. This file lists the modules
 that exist, writes import-linter contracts about them, and reports every broken one as `path:line`.
+It also reports import cycles between modules, including imports in functions and for typing.
 """
 
 from __future__ import annotations
 
+import graphlib
+import itertools
 import re
 import subprocess
 import sys
@@ -14,6 +17,8 @@ import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+import grimp
 
 _CHAIN_LINE = re.compile(r"([A-Za-z_][\w.]*) -> ([A-Za-z_][\w.]*) \(l\.(\d+)")
 
@@ -140,6 +145,21 @@ def contracts(modules: list[str], table: dict[str, Any]) -> list[Contract | Laye
     return [*(contract for contract in found if contract.sources and contract.forbidden), layers]
 
 
+def find_cycle() -> list[str]:
+    """Return the imports of one cycle, in the linter's notation; empty if there is none."""
+    graph = grimp.build_graph("dray", cache_dir=None)
+    imported = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+    try:
+        graphlib.TopologicalSorter(imported).prepare()
+    except graphlib.CycleError as error:
+        return [
+            f"{importer} -> {module} (l.{details['line_number']}), which is part of a cycle"
+            for module, importer in itertools.pairwise(error.args[1])
+            for details in graph.get_import_details(importer=importer, imported=module)
+        ]
+    return []
+
+
 def main() -> int:
     """Check the tree below the working directory; print what is broken as `path:line: text`."""
     top = Path.cwd()
@@ -162,8 +182,10 @@ def main() -> int:
         )
     if done.returncode:
         print(_with_paths(top, done.stdout + done.stderr))
+    if cycle := find_cycle():
+        print(_with_paths(top, "\n".join(cycle)))
     print(f"{len(found)} contracts about {len(modules)} modules")
-    return done.returncode
+    return done.returncode or int(bool(cycle))
 
 
 def _with_paths(top: Path, text: str) -> str:

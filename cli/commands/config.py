@@ -143,7 +143,7 @@ def _show(config: Mapping[str, Any], given: argparse.Namespace, context: Context
     elif given.hash is not None:
         _print_lines(context, _digests(config, given.hash))
     else:
-        from dray.cli.screen.render import show_plain
+        from dray.cli.console.render import show_plain
         from dray.compose.canonical.shape import json_view
         from dray.compose.canonical.yaml_output import yaml_text
 

@@ -59,7 +59,7 @@ async def _remove(
     import asyncio
 
     from dray.cli.connection import connected, print_warnings
-    from dray.cli.screen.status_line import StatusLine
+    from dray.cli.console.status_line import StatusLine
     from dray.cli.storage.removals import compare_volumes, list_volumes
     from dray.cli.views.text import pluralize
     from dray.cli.wait.removed import wait_until_project_gone
@@ -128,8 +128,8 @@ async def _remove_services(
     """Remove some services of a project, and wait until their tasks have ended."""
     import asyncio
 
+    from dray.cli.console.status_line import StatusLine
     from dray.cli.exit_status import UsageError
-    from dray.cli.screen.status_line import StatusLine
     from dray.cli.wait.removed import wait_until_tasks_gone
     from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
 

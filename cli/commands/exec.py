@@ -65,7 +65,7 @@ def run(given: argparse.Namespace, context: Context) -> int:
 
 def _start(given: argparse.Namespace, context: Context, has_tty: bool) -> ExecStart:
     from dray.cli.command_line.targets import parse_target
-    from dray.cli.screen.terminal import terminal_size
+    from dray.cli.console.terminal import terminal_size
     from dray.views import ExecStart, TaskTarget
 
     slot = f".{given.index}" if given.index else ""
@@ -85,7 +85,7 @@ def _start(given: argparse.Namespace, context: Context, has_tty: bool) -> ExecSt
 
 async def _run(start: ExecStart, context: Context) -> int:
     from dray.cli.connection import connected
-    from dray.cli.screen.terminal import run_attached
+    from dray.cli.console.terminal import run_attached
 
     async with connected(context) as client:
         return await run_attached(client, start)

@@ -125,7 +125,7 @@ async def _run_interactive(
     client: Client, project: str, name: str, given: argparse.Namespace
 ) -> int:
     """Exec the command, attached to this terminal, in a container that is kept alive for it."""
-    from dray.cli.screen.terminal import run_attached, terminal_size
+    from dray.cli.console.terminal import run_attached, terminal_size
     from dray.views import ExecStart, TaskTarget
 
     has_tty = not given.no_tty and sys.stdin.isatty() and sys.stdout.isatty()

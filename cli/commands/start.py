@@ -33,7 +33,8 @@ async def _start(
 ) -> ExitCode:
     from dray.cli.commands.stop import chosen_services, scale
     from dray.cli.connection import connected
-    from dray.cli.wait.converged import Progress, wait_for
+    from dray.cli.rollout.progress import Progress
+    from dray.cli.wait.converged import wait_for
     from dray.model import JOB_KINDS, ServiceModeKind
 
     async with connected(context) as client:

@@ -64,7 +64,7 @@ def _select_stoppable(
     context: Context, project: str, services: Mapping[str, Service]
 ) -> tuple[dict[str, ServiceSpec], bool]:
     """Return the services that can be stopped, and whether another one keeps running."""
-    from dray.cli.wait.converged import has_ended
+    from dray.cli.rollout.progress import has_ended
     from dray.model import JOB_KINDS, ONLY_BY_HAND
 
     stoppable, reasons = {}, {}
@@ -178,7 +178,7 @@ async def _wait_for_runs(
 ) -> ExitCode:
     import asyncio
 
-    from dray.cli.screen.status_line import StatusLine
+    from dray.cli.console.status_line import StatusLine
     from dray.cli.wait.removed import wait_until_tasks_gone
 
     if not runs:

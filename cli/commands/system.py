@@ -69,8 +69,8 @@ def _prune(given: argparse.Namespace, context: Context) -> ExitCode:
     import sys
 
     from dray.cli.connection import ask
+    from dray.cli.console.confirm import is_confirmed
     from dray.cli.exit_status import UsageError
-    from dray.cli.screen.confirm import is_confirmed
     from dray.cli.storage.core import plan_prune
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.storage.pruning import needed_images, remove_unused

@@ -43,7 +43,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 async def _print(client: Client, context: Context, project: str) -> None:
     from rich.console import Console
 
-    from dray.cli.screen.top import screen
+    from dray.cli.console.top import screen
     from dray.cli.views.top import TopState
     from dray.clock import SystemClock
     from dray.views import WatchKind

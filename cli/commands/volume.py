@@ -369,7 +369,7 @@ def _confirm(given: argparse.Namespace, context: Context, question: str) -> None
     """
     import sys
 
-    from dray.cli.screen.confirm import is_confirmed
+    from dray.cli.console.confirm import is_confirmed
     from dray.errors import FailedPrecondition
 
     if given.yes:

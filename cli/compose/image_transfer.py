@@ -13,7 +13,7 @@ import dataclasses
 from collections.abc import AsyncGenerator, Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.screen.transfers import TransferDisplay
+from dray.cli.console.transfers import TransferDisplay
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, Unavailable
 from dray.images import is_sent, names_registry, sent_reference

@@ -13,7 +13,7 @@ from collections.abc import Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from dray.cli.screen.transfers import TransferDisplay
+from dray.cli.console.transfers import TransferDisplay
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.images import is_sent, registry_of, short_digests
 from dray.model import GLOBAL_KINDS, PullPolicy

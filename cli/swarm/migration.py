@@ -14,10 +14,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.compose.credentials import credentials_of
+from dray.cli.rollout.progress import Outcome, Progress
 from dray.cli.swarm.core.file_checks import find_file_problems
 from dray.cli.swarm.core.plan import MigrationStrategy, Plan, StackMigration
 from dray.cli.swarm.output_directory import freeze_stack_files, load_stack
-from dray.cli.wait.converged import Outcome, Progress, wait_for_outcome
+from dray.cli.wait.converged import wait_for_outcome
 from dray.cli.wait.removed import wait_until_project_gone
 from dray.client import Write
 from dray.compose import Loaded
@@ -229,7 +230,7 @@ class Migrator:
         self, project: str, progress: Progress, awaited: set[str]
     ) -> float:
         """Wait for one project; return when all of the awaited services first ran."""
-        from dray.cli.screen.progress import progress_display
+        from dray.cli.console.progress import progress_display
 
         ran_s = 0.0
 

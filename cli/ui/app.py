@@ -28,8 +28,8 @@ from dray.cli.ui.core.effects import (
     Shell,
 )
 from dray.cli.ui.core.frame import render_frame
-from dray.cli.ui.core.session import Explanation
 from dray.cli.ui.core.spans import TONE_STYLES, Line
+from dray.cli.ui.core.state import Explanation
 from dray.cli.ui.core.usage import SAMPLE_INTERVAL_S
 from dray.cli.ui.sources import Sources, fetch_explanation, load_page
 from dray.clock import Clock, SystemClock
@@ -329,7 +329,7 @@ class ClusterApp(App[None]):
 
     async def _shell(self, target: TaskTarget, name: str) -> None:
         """Suspend the TUI and run a shell in a container until it exits."""
-        from dray.cli.screen.terminal import run_attached, terminal_size
+        from dray.cli.console.terminal import run_attached, terminal_size
 
         with self.suspend(), self.batch_update():
             start = ExecStart(target, SHELL_COMMAND, tty=True, stdin=True, size=terminal_size())
@@ -345,7 +345,7 @@ class ClusterApp(App[None]):
 
     async def _run(self, arguments: Sequence[str]) -> None:
         """Suspend the TUI and run a dray command, until the user has read its output."""
-        from dray.cli.screen.subcommand import run_in_terminal
+        from dray.cli.console.subcommand import run_in_terminal
 
         with self.suspend(), self.batch_update():
             await run_in_terminal(arguments, self._access)

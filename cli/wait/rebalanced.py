@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+from dray.cli.console.status_line import StatusLine
 from dray.cli.exit_status import ExitCode
-from dray.cli.screen.status_line import StatusLine
 from dray.cli.views.rebalancing import RebalanceRunView
 from dray.cli.views.text import pluralize
 

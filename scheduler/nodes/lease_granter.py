@@ -8,23 +8,26 @@ node sent the request, which is when the node starts counting the lease.
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from dray.clock import Clock
 from dray.errors import DrayError
 from dray.names import NodeId
-from dray.node_messages import GrantRequest
+from dray.node_messages import GrantReply, GrantRequest
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.core.singleton_leases import SingletonLeaseTable
 from dray.scheduler.store.interface import Committed, Compare, Store, Txn
-
-if TYPE_CHECKING:
-    from dray.scheduler.nodes.streams import Link
 
 __all__ = ["SingletonLeaseGranter"]
 
 LEADER_CHECK_TIMEOUT_S: Final = 2.0  # a slow store stops no singleton; nodes retry by then
 BATCH_WINDOW_S: Final = 0.05  # requests in this window share one leadership check
+
+
+class _ReplySink(Protocol):
+    """The stream to the node that sent a request."""
+
+    def put(self, message: GrantReply) -> None: ...
 
 
 class SingletonLeaseGranter:
@@ -35,10 +38,10 @@ class SingletonLeaseGranter:
         self._observations = observations
         self._leases = SingletonLeaseTable(started_s)
         self._clock = clock
-        self._requests: dict[NodeId, tuple[Link, GrantRequest, float]] = {}
+        self._requests: dict[NodeId, tuple[_ReplySink, GrantRequest, float]] = {}
         self._has_requests = asyncio.Event()
 
-    def ask(self, node_id: NodeId, link: Link, request: GrantRequest) -> None:
+    def ask(self, node_id: NodeId, link: _ReplySink, request: GrantRequest) -> None:
         """Queue a node's request, replacing a pending one."""
         self._requests[node_id] = (link, request, self._clock.monotonic_s())
         self._has_requests.set()

@@ -2,28 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from typing import Final
 
 from dray.cli.ui.core.acts import change, navigation
 from dray.cli.ui.core.effects import Effect
 from dray.cli.ui.core.locations import TABS, TEXT_PAGES, PageKind, PageLocation
 from dray.cli.ui.core.pages import TextLine, TextPage
 from dray.cli.ui.core.spans import Tone
+from dray.cli.ui.core.state import Command, Prompt, SessionState
 from dray.model import Availability
-
-if TYPE_CHECKING:
-    from dray.cli.ui.core.session import Session
 
 __all__ = [
     "COMMANDS",
     "COMMAND_GROUPS",
-    "Command",
     "find_commands",
     "help_texts",
     "is_available_on",
     "key_name",
+    "run_command",
+    "run_line",
 ]
 
 _DRAIN, _PAUSE, _ACTIVE = Availability.DRAIN, Availability.PAUSE, Availability.ACTIVE
@@ -78,37 +76,6 @@ _KEY_NAMES: Final = {
 }
 
 
-def _no_default(_session: Session) -> str:
-    return ""
-
-
-@dataclass(frozen=True, slots=True)
-class Command:
-    """A TUI command, run by a key or by its name after a colon.
-
-    Attributes:
-        name: Its name.
-        keys: Its space-separated keys, as `Session.press` takes them.
-        text: Its description in the help.
-        act: The handler, which also gets the typed argument.
-        kinds: The pages on which it is available.
-        hint: Its label in the footer; empty to omit it there.
-        asks: The prompt for its argument; empty if it takes none.
-        begins: Returns the prompt's default text.
-        is_live: It runs after every typed character.
-    """
-
-    name: str
-    keys: str
-    text: str
-    act: Callable[[Session, str], Effect | None]
-    kinds: frozenset[PageKind] = frozenset(PageKind)
-    hint: str = ""
-    asks: str = ""
-    begins: Callable[[Session], str] = _no_default
-    is_live: bool = False
-
-
 def is_available_on(command: Command, kind: PageKind) -> bool:
     """Return whether a page has a command."""
     return kind in command.kinds
@@ -121,7 +88,32 @@ def find_commands(name: str) -> list[Command]:
     return sorted(matches, key=lambda command: command.name != name)
 
 
-def _show_help(session: Session, _: str) -> None:
+def run_command(session: SessionState, command: Command, argument: str = "") -> Effect | None:
+    """Run a command; if it needs an argument and has none, open its prompt."""
+    if command.asks and not argument:
+        proposed = command.begins(session)
+        session.prompt = Prompt(command, proposed, is_default_text=bool(proposed))
+        return None
+    return command.act(session, argument)
+
+
+def run_line(session: SessionState, line: str) -> Effect | None:
+    """Run a command line: a command's name or a prefix of it, then its argument."""
+    name, _, argument = line.strip().partition(" ")
+    matches = find_commands(name)
+    if not name:
+        return None
+    if not matches:
+        session.tell(f"There is no command {name!r}; ? lists them all", is_bad=True)
+        return None
+    command = matches[0]
+    if not is_available_on(command, session.page.place.kind):
+        session.tell(f"{command.name}: not available on this page; see ?", is_bad=True)
+        return None
+    return run_command(session, command, argument.strip())
+
+
+def _show_help(session: SessionState, _: str) -> None:
     if session.page.place.kind is PageKind.HELP:
         return
     session.go(PageLocation(PageKind.HELP))
@@ -212,7 +204,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "command",
             ":",
             "type a command's name; Tab completes it",
-            navigation.run_typed_command,
+            run_line,
             asks=":",
         ),
         Command("quit", "q ctrl+c", "quit", navigation.quit_ui),

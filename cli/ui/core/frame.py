@@ -6,13 +6,13 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
-from dray.cli.ui.core.commands import COMMANDS, Command, find_commands, is_available_on, key_name
+from dray.cli.ui.core.commands import COMMANDS, find_commands, is_available_on, key_name
 from dray.cli.ui.core.details import detail_lines, title_of
 from dray.cli.ui.core.graphs import GraphPage, graph_lines
 from dray.cli.ui.core.lists import Entry, node_tone
 from dray.cli.ui.core.locations import TABS, PageKind, PageLocation
 from dray.cli.ui.core.pages import ListPage, TextLine, TextPage
-from dray.cli.ui.core.session import Prompt, Session
+from dray.cli.ui.core.session import Session
 from dray.cli.ui.core.spans import (
     Line,
     Span,
@@ -23,6 +23,7 @@ from dray.cli.ui.core.spans import (
     truncate,
     wrap_words,
 )
+from dray.cli.ui.core.state import Command, Prompt
 from dray.cli.views.text import bytes_text, cpus, pluralize
 
 __all__ = ["render_frame"]

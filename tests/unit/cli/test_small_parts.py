@@ -21,10 +21,10 @@ from dray.cli.commands.cp import _elsewhere
 from dray.cli.commands.exec import _start
 from dray.cli.commands.up import _tell_orphans, add_source_position
 from dray.cli.compose.selection import scaled, select
+from dray.cli.console.status_line import StatusLine
+from dray.cli.console.top import screen
 from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
-from dray.cli.screen.status_line import StatusLine
-from dray.cli.screen.top import screen
 from dray.cli.settings import CliSettings
 from dray.cli.views.changes import update_lines
 from dray.cli.views.details import ExplainView

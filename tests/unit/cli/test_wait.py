@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.screen.progress import fit_to_screen, progress_columns
-from dray.cli.wait.converged import Outcome, Progress
+from dray.cli.console.progress import fit_to_screen, progress_columns
+from dray.cli.rollout.progress import Outcome, Progress
 from dray.model import (
     Canary,
     Dependency,

@@ -27,7 +27,7 @@ from dray.views import Project
 
 if TYPE_CHECKING:
     from dray.cli.ui.core.changes import Change
-    from dray.cli.ui.core.session import Session
+    from dray.cli.ui.core.state import SessionState
 
 __all__ = [
     "availability_handler",
@@ -53,7 +53,7 @@ __all__ = [
 REPLICAS_MAX: Final = 1_000_000
 
 
-def scale(session: Session, text: str) -> Effect | None:
+def scale(session: SessionState, text: str) -> Effect | None:
     """Ask for another number of replicas of the chosen services."""
     services = selected_services(session)
     if not text.isdecimal() or int(text) > REPLICAS_MAX:
@@ -66,7 +66,7 @@ def scale(session: Session, text: str) -> Effect | None:
     return PreviewChange(Scale(services[0].project, names, int(text)))
 
 
-def current_replicas(session: Session) -> str:
+def current_replicas(session: SessionState) -> str:
     """Return how many replicas the chosen service has."""
     services = selected_services(session)
     known = session.cluster.shown.services
@@ -77,10 +77,10 @@ def current_replicas(session: Session) -> str:
 
 def _services_handler(
     make: Callable[[str, tuple[str, ...]], Change],
-) -> Callable[[Session, str], Effect | None]:
+) -> Callable[[SessionState, str], Effect | None]:
     """Return a handler that applies a change to the chosen services of one project."""
 
-    def act(session: Session, _: str) -> Effect | None:
+    def act(session: SessionState, _: str) -> Effect | None:
         services = selected_services(session)
         if not services or len({service.project for service in services}) > 1:
             session.tell("Mark services of one project only", is_bad=True)
@@ -96,13 +96,13 @@ stop: Final = _services_handler(lambda project, services: Scale(project, service
 start: Final = _services_handler(Start)
 
 
-def restart(session: Session, _: str) -> Effect | None:
+def restart(session: SessionState, _: str) -> Effect | None:
     """Ask to replace the tasks of the chosen services."""
     services = selected_services(session)
     return PreviewChange(Restart(tuple(services))) if services else None
 
 
-def revert(session: Session, _: str) -> Effect | None:
+def revert(session: SessionState, _: str) -> Effect | None:
     """Ask to go back to the selected revision, or to the one whose changes are shown."""
     page, place = session.page, session.page.place
     selected = page.selected if isinstance(page, ListPage) else None
@@ -112,7 +112,7 @@ def revert(session: Session, _: str) -> Effect | None:
     return PreviewChange(Revert(ServiceKey(place.project, place.service), revision))
 
 
-def remove(session: Session, _: str) -> Effect | None:
+def remove(session: SessionState, _: str) -> Effect | None:
     """Remove what is chosen: a project, services, images or volumes."""
     page = session.page
     chosen = [entry.value for entry in page.chosen] if isinstance(page, ListPage) else []
@@ -132,12 +132,12 @@ def remove(session: Session, _: str) -> Effect | None:
             return _services_handler(Remove)(session, "")
 
 
-def prune(_session: Session, _: str) -> Effect:
+def prune(_session: SessionState, _: str) -> Effect:
     """Ask to remove all images that nothing needs."""
     return PreviewChange(RemoveImages())
 
 
-def run_now(session: Session, _: str) -> Effect | None:
+def run_now(session: SessionState, _: str) -> Effect | None:
     """Ask to run the selected job."""
     services = selected_services(session)
     if len(services) != 1:
@@ -146,10 +146,10 @@ def run_now(session: Session, _: str) -> Effect | None:
     return PreviewChange(RunJob(services[0]))
 
 
-def availability_handler(wanted: Availability) -> Callable[[Session, str], Effect | None]:
+def availability_handler(wanted: Availability) -> Callable[[SessionState, str], Effect | None]:
     """Return a handler that drains, pauses or activates the chosen nodes."""
 
-    def act(session: Session, _: str) -> Effect | None:
+    def act(session: SessionState, _: str) -> Effect | None:
         page = session.page
         chosen = page.chosen if isinstance(page, ListPage) else []
         return (
@@ -163,14 +163,14 @@ def availability_handler(wanted: Availability) -> Callable[[Session, str], Effec
 
 def _volume_handler(
     words: Callable[[str, str], tuple[str, ...]],
-) -> Callable[[Session, str], Effect | None]:
+) -> Callable[[SessionState, str], Effect | None]:
     """Return a handler that runs a `dray volume` action on the selected volume.
 
     Args:
         words: Builds the action and its arguments from the volume's name and the typed text.
     """
 
-    def act(session: Session, text: str) -> Effect | None:
+    def act(session: SessionState, text: str) -> Effect | None:
         page = session.page
         chosen = page.chosen if isinstance(page, ListPage) else []
         if len(chosen) != 1:
@@ -194,7 +194,7 @@ restore_volume: Final = _volume_handler(lambda name, file: ("restore", file, nam
 copy_files: Final = _volume_handler(lambda _, text: ("cp", *shlex.split(text)))
 
 
-def label(session: Session, text: str) -> Effect | None:
+def label(session: SessionState, text: str) -> Effect | None:
     """Set or remove labels of the selected node."""
     page = session.page
     chosen = page.chosen if isinstance(page, ListPage) else []
@@ -204,21 +204,21 @@ def label(session: Session, text: str) -> Effect | None:
     return RunCommand(("node", "label", chosen[0].name, *text.split())) if text else None
 
 
-def default_backup_name(session: Session) -> str:
+def default_backup_name(session: SessionState) -> str:
     """Return a name for a backup of the selected volume."""
     page = session.page
     selected = page.selected if isinstance(page, ListPage) else None
     return f"{selected.name.replace('/', '-')}.tar" if selected else ""
 
 
-def default_copy_arguments(session: Session) -> str:
+def default_copy_arguments(session: SessionState) -> str:
     """Return the default arguments for copying files out of the selected volume."""
     page = session.page
     selected = page.selected if isinstance(page, ListPage) else None
     return f"{selected.name}:/ ." if selected else ""
 
 
-def run_dray_command(session: Session, text: str) -> Effect | None:
+def run_dray_command(session: SessionState, text: str) -> Effect | None:
     """Run a command line of dray."""
     try:
         arguments = tuple(shlex.split(text))

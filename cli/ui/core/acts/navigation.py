@@ -15,7 +15,7 @@ from dray.cli.views.tables import Table
 from dray.views import Job, Node, Project, Service, Task
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.session import Session
+    from dray.cli.ui.core.state import SessionState
 
 __all__ = [
     "back",
@@ -32,7 +32,6 @@ __all__ = [
     "open_selected",
     "open_tab_handler",
     "quit_ui",
-    "run_typed_command",
     "save",
     "set_filter",
     "set_since",
@@ -46,10 +45,10 @@ __all__ = [
 ]
 
 
-def open_page_handler(kind: PageKind) -> Callable[[Session, str], None]:
+def open_page_handler(kind: PageKind) -> Callable[[SessionState, str], None]:
     """Return a handler that opens a page of a kind for the selection."""
 
-    def act(session: Session, _: str) -> None:
+    def act(session: SessionState, _: str) -> None:
         place = page_for_selection(session, kind)
         if place is None:
             session.tell("Mark items of one project only", is_bad=True)
@@ -61,16 +60,16 @@ def open_page_handler(kind: PageKind) -> Callable[[Session, str], None]:
     return act
 
 
-def show_secrets(session: Session, _: str) -> None:
+def show_secrets(session: SessionState, _: str) -> None:
     """List the secrets and configs of the project that is chosen, or of all."""
     place = page_for_selection(session, PageKind.SECRETS)
     session.go(PageLocation(PageKind.SECRETS, place.project if place else session.project))
 
 
-def switch_tab_handler(step: int) -> Callable[[Session, str], None]:
+def switch_tab_handler(step: int) -> Callable[[SessionState, str], None]:
     """Return a handler that switches to the next tab, or the previous one."""
 
-    def act(session: Session, _: str) -> None:
+    def act(session: SessionState, _: str) -> None:
         kinds, current = list(TABS), session.pages[0].place.kind
         at = kinds.index(current) if current in TABS else -1
         session.go(PageLocation(kinds[(at + step) % len(kinds)], session.project), is_root=True)
@@ -78,16 +77,16 @@ def switch_tab_handler(step: int) -> Callable[[Session, str], None]:
     return act
 
 
-def open_tab_handler(kind: PageKind) -> Callable[[Session, str], None]:
+def open_tab_handler(kind: PageKind) -> Callable[[SessionState, str], None]:
     """Return a handler that opens a tab, replacing the page stack."""
 
-    def act(session: Session, _: str) -> None:
+    def act(session: SessionState, _: str) -> None:
         session.go(PageLocation(kind, session.project), is_root=True)
 
     return act
 
 
-def open_selected(session: Session, _: str) -> Effect | None:
+def open_selected(session: SessionState, _: str) -> Effect | None:
     """Drill down into the selected row."""
     page = session.page
     selected = page.selected if isinstance(page, ListPage) else None
@@ -143,7 +142,7 @@ def _place_of_subject(subject: str) -> PageLocation:
     )
 
 
-def back(session: Session, argument: str) -> None:
+def back(session: SessionState, argument: str) -> None:
     """Clear the marks, else the filter, else go back one page."""
     page = session.page
     if argument.isdecimal():
@@ -158,36 +157,31 @@ def back(session: Session, argument: str) -> None:
         session.tell("This is the first page; q quits")
 
 
-def move(rows: Callable[[int], int]) -> Callable[[Session, str], None]:
+def move(rows: Callable[[int], int]) -> Callable[[SessionState, str], None]:
     """Return a handler that scrolls by a number of rows computed from the page's height."""
 
-    def act(session: Session, _: str) -> None:
+    def act(session: SessionState, _: str) -> None:
         session.page.move(rows(max(1, session.page.height - 1)))
 
     return act
 
 
-def set_filter(session: Session, text: str) -> None:
+def set_filter(session: SessionState, text: str) -> None:
     """Set the page's filter."""
     session.page.narrow(text)
 
 
-def current_filter(session: Session) -> str:
+def current_filter(session: SessionState) -> str:
     """Return the page's current filter."""
     return session.page.wanted
 
 
-def run_typed_command(session: Session, text: str) -> Effect | None:
-    """Carry out a command by its name."""
-    return session.run_line(text)
-
-
-def quit_ui(_session: Session, _: str) -> Effect:
+def quit_ui(_session: SessionState, _: str) -> Effect:
     """Quit the TUI."""
     return Quit()
 
 
-def shell(session: Session, _: str) -> Effect | None:
+def shell(session: SessionState, _: str) -> Effect | None:
     """Open a shell in the selected task, or in one of the selected service."""
     from dray.views import TaskTarget  # a slow import
 
@@ -211,7 +205,7 @@ def shell(session: Session, _: str) -> Effect | None:
     return Shell(target, f"{key.project}/{key.service}")
 
 
-def copy(session: Session, _: str) -> Effect | None:
+def copy(session: SessionState, _: str) -> Effect | None:
     """Show the values of what is selected, or copy a whole text."""
     page = session.page
     if isinstance(page, TextPage):
@@ -231,19 +225,19 @@ def copy(session: Session, _: str) -> Effect | None:
     return None
 
 
-def mark(session: Session, _: str) -> None:
+def mark(session: SessionState, _: str) -> None:
     """Mark the selected entry, or take its mark away."""
     if isinstance(session.page, ListPage):
         session.page.mark()
 
 
-def mark_all(session: Session, _: str) -> None:
+def mark_all(session: SessionState, _: str) -> None:
     """Mark all that is listed, or nothing."""
     if isinstance(session.page, ListPage):
         session.page.mark_all()
 
 
-def sort(session: Session, title: str) -> None:
+def sort(session: SessionState, title: str) -> None:
     """Sort by the column whose heading begins so."""
     page = session.page
     assert isinstance(page, ListPage)
@@ -257,10 +251,10 @@ def sort(session: Session, title: str) -> None:
         page.sort(column_index)
 
 
-def sort_step_handler(step: int) -> Callable[[Session, str], None]:
+def sort_step_handler(step: int) -> Callable[[SessionState, str], None]:
     """Return a handler that sorts by the column to the right, or to the left."""
 
-    def act(session: Session, _: str) -> None:
+    def act(session: SessionState, _: str) -> None:
         page = session.page
         if isinstance(page, ListPage) and page.columns:
             page.sort((page.sorted_by + step) % len(page.columns))
@@ -268,7 +262,7 @@ def sort_step_handler(step: int) -> Callable[[Session, str], None]:
     return act
 
 
-def toggle_wrap(session: Session, _: str) -> None:
+def toggle_wrap(session: SessionState, _: str) -> None:
     """Toggle between wrapping and truncating long lines."""
     page = session.page
     assert isinstance(page, TextPage)
@@ -276,7 +270,7 @@ def toggle_wrap(session: Session, _: str) -> None:
     page.narrow(page.wanted)
 
 
-def toggle_times(session: Session, _: str) -> None:
+def toggle_times(session: SessionState, _: str) -> None:
     """Toggle the timestamps of log lines."""
     page = session.page
     assert isinstance(page, TextPage)
@@ -284,7 +278,7 @@ def toggle_times(session: Session, _: str) -> None:
     page.narrow(page.wanted)
 
 
-def set_since(session: Session, text: str) -> None:
+def set_since(session: SessionState, text: str) -> None:
     """Read logs from another time on."""
     page = session.page
     assert isinstance(page, TextPage)
@@ -293,7 +287,7 @@ def set_since(session: Session, text: str) -> None:
     page.reload_count += 1
 
 
-def find(session: Session, text: str) -> None:
+def find(session: SessionState, text: str) -> None:
     """Jump to the last match of a text."""
     page = session.page
     assert isinstance(page, TextPage)
@@ -302,16 +296,16 @@ def find(session: Session, text: str) -> None:
         session.tell(f"{text!r} is not here", is_bad=True)
 
 
-def last_search(session: Session) -> str:
+def last_search(session: SessionState) -> str:
     """Return the last search text."""
     page = session.page
     return page.searched if isinstance(page, TextPage) else ""
 
 
-def find_next(step: int) -> Callable[[Session, str], None]:
+def find_next(step: int) -> Callable[[SessionState, str], None]:
     """Return a handler that jumps to the next match, or the previous one."""
 
-    def act(session: Session, _: str) -> None:
+    def act(session: SessionState, _: str) -> None:
         page = session.page
         if isinstance(page, TextPage) and page.searched:
             page.find(step)
@@ -319,14 +313,14 @@ def find_next(step: int) -> Callable[[Session, str], None]:
     return act
 
 
-def save(session: Session, path: str) -> Effect | None:
+def save(session: SessionState, path: str) -> Effect | None:
     """Write all lines to a file."""
     page = session.page
     assert isinstance(page, TextPage)
     return Save(path, page.whole()) if path else None
 
 
-def default_file_name(session: Session) -> str:
+def default_file_name(session: SessionState) -> str:
     """Return a default file name for saving the page."""
     place = session.page.place
     return f"{place.subject.replace('/', '-').replace(', ', '-') or place.kind.value}.log"

@@ -10,7 +10,7 @@ from dray.model import ServiceKey
 from dray.views import Job, Node, Project, Service, Task
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.session import Session
+    from dray.cli.ui.core.state import SessionState
 
 __all__ = ["page_for_selection", "selected_services"]
 
@@ -20,7 +20,7 @@ _PER_SLOT_PAGES: Final = (
 )  # the other pages are about whole services
 
 
-def selected_services(session: Session) -> list[ServiceKey]:
+def selected_services(session: SessionState) -> list[ServiceKey]:
     """Return the services that are chosen, or that the chosen tasks or projects have."""
     page, place = session.page, session.page.place
     if not isinstance(page, ListPage) or place.kind in (PageKind.HISTORY, PageKind.DIFF):
@@ -45,7 +45,7 @@ def selected_services(session: Session) -> list[ServiceKey]:
     return list(dict.fromkeys(keys))
 
 
-def page_for_selection(session: Session, kind: PageKind) -> PageLocation | None:
+def page_for_selection(session: SessionState, kind: PageKind) -> PageLocation | None:
     """Return the page of a kind for the selection; None if the selection spans projects."""
     page, place = session.page, session.page.place
     if not isinstance(page, ListPage) or place.kind in (PageKind.HISTORY, PageKind.DIFF):

@@ -10,7 +10,7 @@ import pytest
 import yaml
 from rich.console import Console
 
-from dray.cli.screen.render import PIPE_WIDTH, show, to_rich_table, write_table
+from dray.cli.console.render import PIPE_WIDTH, show, to_rich_table, write_table
 from dray.cli.settings import OutputFormat
 from dray.cli.views.installation import ComponentVersion, VersionsView
 from dray.cli.views.tables import Table

@@ -9,13 +9,13 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cli.rollout.crashes import CRASH_LOOP_WAIT_S
+from dray.cli.rollout.progress import Outcome, Progress
 from dray.cli.ui.core.lists import is_healthy, service_state
 from dray.cli.ui.core.spans import Tone
 from dray.cli.views.details import ExplainView
 from dray.cli.views.tasks import TasksView
 from dray.cli.views.text import slots_text
-from dray.cli.wait.converged import Outcome, Progress
-from dray.cli.wait.crashes import CRASH_LOOP_WAIT_S
 from dray.model import (
     AttemptReport,
     ConstraintOp,

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from dray.cli.context import Context
-    from dray.cli.wait.converged import Progress, ServiceProgress
+    from dray.cli.rollout.progress import Progress, ServiceProgress
 
 __all__ = ["fit_to_screen", "progress_columns", "progress_display"]
 

@@ -1,0 +1,389 @@
+"""Turns a watch stream's changes into an outcome and progress lines."""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from dray.cli.rollout.crashes import CrashTracker
+from dray.cli.views.text import ports_text, requests_text, slots_text
+from dray.model import JOB_KINDS, DependencyCondition, PublishedPort
+from dray.views import (
+    ObjectChange,
+    Rollout,
+    RolloutState,
+    Service,
+    SlotState,
+)
+
+__all__ = ["Outcome", "Progress", "ServiceProgress", "has_ended"]
+
+PORTS_SHOWN_MAX: Final = 5  # of one service in its line
+PROBLEMS_SHOWN_MAX: Final = 3  # of one service when the wait is over
+
+
+class Outcome(enum.Enum):
+    """The result of waiting for a change."""
+
+    PENDING = 1
+    CONVERGED = 2
+    ROLLED_BACK = 3
+    PAUSED = 4
+    """A rollout stopped after failures and waits for an operator."""
+    FAILED = 5
+    """A job has ended with a failure, and is not run again."""
+    CRASH_LOOP = 6
+    """A service has kept crashing for as long as it is waited for."""
+
+
+_OUTCOME_BY_ROLLOUT_STATE: Final = {
+    RolloutState.ROLLED_BACK: Outcome.ROLLED_BACK,
+    RolloutState.ROLLING_BACK: Outcome.PENDING,
+    RolloutState.PAUSED: Outcome.PAUSED,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceProgress:
+    """The progress of one service.
+
+    Attributes:
+        service: Its name.
+        done: The slots in their desired state, at most `desired`.
+        desired: The number of desired slots.
+        text: The slot counts by state, and the published ports once it has converged.
+        watched_until_unix_s: When the monitor period ends, if only that remains; otherwise 0.
+        problems: What blocks it, the most frequent first.
+        outcome: Its result so far.
+    """
+
+    service: str
+    done: int
+    desired: int
+    text: str
+    problems: tuple[str, ...]
+    outcome: Outcome
+    watched_until_unix_s: float = 0.0
+
+
+# Parts of a line that change without any progress: the source port of a connection attempt, the
+# bytes of an image pulled so far, and whether a crashing container is running right now.
+_VOLATILE_TEXT: Final = re.compile(r":\d+->|: (\d+ of )?\d+ MB$|it keeps crashing: ")
+_AWAITED_JOB: Final = re.compile(r"waits for (\S+) to complete")  # as the planner words it
+_COMPLETED: Final = DependencyCondition.COMPLETED
+_DONE_STATES: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
+
+
+class Progress:
+    """Tracks the services that a command waits for."""
+
+    def __init__(self, wanted: Mapping[str, int], *, is_promotion: bool = False) -> None:
+        """Wait for these services, by name, to converge at these revisions or newer ones.
+
+        An update that waits for manual promotion counts as converged, unless the command is that
+        promotion (`is_promotion`).
+        """
+        self._requested = dict(wanted)
+        self._wanted = dict(wanted)  # with the failed jobs that those wait for
+        self._is_promotion = is_promotion
+        self._services: dict[str, Service] = {}
+        self._last_lines: dict[str, str] = {}
+        self._crashes = CrashTracker()
+
+    def fold(self, changes: Iterable[ObjectChange], now_s: float = 0.0) -> list[str]:
+        """Apply changes seen at a monotonic time; return a line for each service that changed."""
+        lines: list[str] = []
+        for change in changes:
+            service = change.service
+            if service is None:
+                continue
+            name = service.record.spec.name
+            self._services[name] = service
+            if name not in self._requested:
+                continue
+            self._crashes.see(service, now_s)
+            line = _progress_line(service)
+            stable_line = _VOLATILE_TEXT.sub("", line)
+            if self._last_lines.get(name) != stable_line:
+                self._last_lines[name] = stable_line
+                lines.append(line)
+        self._wanted = {**self._find_failed_jobs(), **self._requested}
+        return lines
+
+    def _find_failed_jobs(self) -> dict[str, int]:
+        """Return the revisions of failed jobs, such as migrations, that hold up the request."""
+        failed = {
+            name: service.record.revision
+            for name, service in self._services.items()
+            if service.failed and name not in self._requested
+            if self._is_job(name) and has_ended(service)
+        }
+        awaited = {
+            job
+            for name, revision in (self._requested.items() if failed else ())
+            if name in self._services
+            for job in _awaited_jobs(self._services[name], revision)
+        }
+        return {name: failed[name] for name in awaited & failed.keys()}
+
+    def forget(self) -> None:
+        """Drop all service state, because the watch was reset and will resend it."""
+        self._services.clear()
+
+    def outcome(self) -> Outcome:
+        """Return the overall outcome: the worst one, once nothing is pending."""
+        by_name = {name: self._outcome_of(name, number) for name, number in self._wanted.items()}
+        failed = {name for name, result in by_name.items() if result is Outcome.FAILED}
+        given_up = (Outcome.ROLLED_BACK, Outcome.PAUSED)
+        blocking = {name for name, result in by_name.items() if result in given_up}
+        blocking |= {name for name in failed if self._is_job(name)}
+        hopeless = self._find_blocked(failed, blocking)
+        outcomes = [
+            outcome
+            for name, outcome in by_name.items()
+            if outcome is not Outcome.PENDING or name not in hopeless
+        ]
+        for outcome in (Outcome.ROLLED_BACK, Outcome.PAUSED, Outcome.FAILED, Outcome.CRASH_LOOP):
+            if outcome in outcomes and Outcome.PENDING not in outcomes:
+                return outcome
+        return Outcome.PENDING if Outcome.PENDING in outcomes else Outcome.CONVERGED
+
+    def _is_job(self, name: str) -> bool:
+        return self._services[name].record.spec.mode.kind in JOB_KINDS
+
+    def _find_blocked(self, failed: set[str], blocking: set[str]) -> set[str]:
+        """Return the services that wait, directly or not, for something that will not happen.
+
+        Args:
+            failed: Services that will not complete.
+            blocking: Failed jobs and updates, which meet no condition at all.
+        """
+        blocked: set[str] = set()
+        while True:
+            more = {
+                name
+                for name, service in self._services.items()
+                if name not in blocked
+                for dependency in service.record.spec.depends_on
+                if (dependency.service in failed and dependency.condition is _COMPLETED)
+                or (dependency.service in blocking and dependency.required)
+                or dependency.service in blocked
+            }
+            if not more:
+                return blocked
+            blocked |= more
+
+    def _outcome_of(self, name: str, revision: int) -> Outcome:
+        service = self._services.get(name)
+        if service is None:
+            return Outcome.PENDING
+        record, rollout = service.record, service.rollout
+        if record.spec.mode.is_off and record.revision >= revision:
+            # The result of an earlier update is irrelevant to a stopped service.
+            return Outcome.CONVERGED if service.is_converged else Outcome.PENDING
+        if (
+            rollout is not None
+            and rollout.to_revision >= revision
+            and rollout.state in _OUTCOME_BY_ROLLOUT_STATE
+        ):
+            # A rollback can be recorded as finished before the earlier revision is running again.
+            is_back = rollout.state is not RolloutState.ROLLED_BACK or _done_count(
+                service
+            ) == _slot_count(service)
+            return _OUTCOME_BY_ROLLOUT_STATE[rollout.state] if is_back else Outcome.PENDING
+        if record.revision < revision:
+            return Outcome.PENDING
+        is_own = rollout is not None and rollout.to_revision >= revision
+        if service.is_converged or (is_own and self._awaits_promotion(service)):
+            return Outcome.CONVERGED
+        if self._crashes.has_crash_looped_too_long(name) and _running_update(service) is None:
+            return Outcome.CRASH_LOOP  # an update has its own failure action
+        return Outcome.FAILED if has_ended(service) else Outcome.PENDING
+
+    def _awaits_promotion(self, service: Service) -> bool:
+        """Return whether a blue-green update has gone as far as it goes without an operator.
+
+        Once all traffic goes to the new revision, the old one only lingers for a while.
+        """
+        canary = service.rollout.canary if service.rollout is not None else None
+        policy = service.record.spec.dray.canary
+        if canary is None:
+            return False
+        if policy is not None and 100 in policy.steps:  # a step of a canary, which may still fail
+            return False
+        return (canary.is_held and not self._is_promotion) or canary.percent == 100
+
+    def pauses_s(self) -> float:
+        """Return how long canary updates wait between their steps, all in all, seconds."""
+        pauses = [
+            canary.pause_s * len(canary.steps)
+            for name, service in self._services.items()
+            if name in self._wanted
+            if service.rollout is not None and service.rollout.canary is not None
+            if (canary := service.record.spec.dray.canary) is not None
+        ]
+        return max(pauses, default=0.0)
+
+    def service_progress(self) -> list[ServiceProgress]:
+        """Return each service's progress, sorted by name."""
+        return [
+            self._describe_service(name, revision, self._services.get(name))
+            for name, revision in sorted(self._wanted.items())
+        ]
+
+    def _describe_service(
+        self, name: str, revision: int, service: Service | None
+    ) -> ServiceProgress:
+        if service is None:
+            return ServiceProgress(name, 0, 0, "waits", (), Outcome.PENDING)
+        rollout = _running_update(service)
+        looping = sum(count.crash_looping for count in service.slots if count.state in _DONE_STATES)
+        done, desired = _done_count(service) - looping, service.desired
+        if rollout is not None:
+            done, desired = rollout.updated, rollout.total
+        return ServiceProgress(
+            name,
+            min(done, desired),
+            desired,
+            _brief_status(service),
+            _unreported_problems(service),
+            self._outcome_of(name, revision),
+            service.watched_until_unix_s,
+        )
+
+    def warnings(self) -> list[str]:
+        """Return the problems to print as warnings after the services have converged."""
+        return [
+            f"{name}: {problem}"
+            for name in sorted(self._wanted)
+            if name in self._services
+            for problem in (*self._services[name].problems, *self._crashes.warnings(name))
+        ]
+
+    def failures(self) -> list[str]:
+        """Return the messages of the services' rollouts, which explain their failures."""
+        services = [(name, self._services.get(name)) for name in sorted(self._wanted)]
+        return [
+            f"{name}: {service.rollout.message}"
+            for name, service in services
+            if service is not None and service.rollout is not None and service.rollout.message
+        ]
+
+    def blocked(self) -> list[str]:
+        """Return the services that have not converged, failed ones first."""
+        unconverged = [
+            standing
+            for standing in self.service_progress()
+            if standing.outcome is not Outcome.CONVERGED
+        ]
+        unconverged.sort(key=lambda standing: standing.outcome is Outcome.PENDING)
+        return [standing.service for standing in unconverged]
+
+    def problems(self) -> list[str]:
+        """Return a line for each problem that keeps a service from converging."""
+        lines: list[str] = []
+        for name in sorted(self._wanted):
+            service = self._services.get(name)
+            if service is None or service.is_converged:
+                continue
+            problems = service.problems[:PROBLEMS_SHOWN_MAX]
+            problems = problems or (_restart_loop_hint(service) or _status_text(service),)
+            lines += [f"{name}: {problem}" for problem in problems]
+        return lines
+
+
+def has_ended(service: Service) -> bool:
+    """Return whether all of a job is done, or some of it has failed and nothing runs any more."""
+    completed = sum(slots.count for slots in service.slots if slots.state is SlotState.COMPLETED)
+    is_over = service.failed > 0 and service.failed + completed >= service.desired
+    return service.is_converged or is_over
+
+
+def _awaited_jobs(service: Service, revision: int) -> list[str]:
+    """Return the jobs that a revision waits for, once nothing else is under way."""
+    is_busy = any(
+        count.state in (SlotState.STARTING, SlotState.STOPPING) for count in service.slots
+    )
+    if service.record.revision < revision or is_busy:
+        return []
+    update = _running_update(service)
+    message = update.message if update is not None and update.to_revision >= revision else ""
+    return _AWAITED_JOB.findall(" ".join((message, *service.problems)))
+
+
+def _running_update(service: Service) -> Rollout | None:
+    """Return the update that replaces a service's tasks now; None: none does."""
+    rollout = service.rollout
+    is_running = rollout is not None and rollout.state is RolloutState.RUNNING
+    return rollout if is_running and not service.is_converged else None
+
+
+def _done_count(service: Service) -> int:
+    return sum(slots.count for slots in service.slots if slots.state in _DONE_STATES)
+
+
+def _slot_count(service: Service) -> int:
+    return sum(slots.count for slots in service.slots)
+
+
+def _progress_line(service: Service) -> str:
+    status = "; ".join((_status_text(service), *_unreported_problems(service)[:1]))
+    return f"{service.record.spec.name}: {status}"
+
+
+def _brief_status(service: Service) -> str:
+    """Return a service's status for a line that already shows its bar and counts."""
+    if not service.is_converged:
+        requests = requests_text(service.rollout) if service.rollout is not None else ""
+        return "; ".join(
+            filter(None, (_status_text(service).removesuffix(f" of {service.desired}"), requests))
+        )
+    counts = slots_text(service.slots)
+    return "  ".join(filter(None, (counts or "nothing to run", ports_text(_ports(service)))))
+
+
+def _ports(service: Service) -> tuple[PublishedPort, ...]:
+    return service.record.spec.ports[:PORTS_SHOWN_MAX]
+
+
+def _status_text(service: Service) -> str:
+    counts = slots_text(service.slots)
+    rollout = service.rollout
+    note = f"; {rollout.message}" if rollout is not None and rollout.message else ""
+    if service.is_converged:
+        spec = service.record.spec
+        is_scheduled = spec.dray.schedule and not spec.is_stopped
+        idle = "waits for its schedule" if is_scheduled else "nothing to run"
+        return f"converged, {counts or idle}{note}"
+    if service.watched_until_unix_s and not any(count.restarts for count in service.slots):
+        # Only the monitor period remains; say so, or the wait looks like a hang.
+        return f"{counts}, watched for {service.record.spec.update.monitor_s:g} s{note}"
+    if (update := _running_update(service)) is not None and update.total:
+        return f"{update.updated} of {update.total} updated, {counts or 'no slots yet'}{note}"
+    return f"{counts or 'no slots yet'} of {service.desired}{note}"
+
+
+def _restart_loop_hint(service: Service) -> str:
+    """Return a hint if a service exits successfully and is restarted forever; else ""."""
+    spec = service.record.spec
+    is_restarted = spec.task.restart.always_restarts(is_success=True)
+    is_restarted &= spec.mode.kind not in JOB_KINDS
+    is_over = any(slots.state is SlotState.COMPLETED for slots in service.slots)
+    if service.is_converged or not (is_over and is_restarted):
+        return ""
+    return 'it ends by itself and is restarted; if its work is done then, write restart: "no"'
+
+
+def _unreported_problems(service: Service) -> tuple[str, ...]:
+    """Return the problems of an unconverged service, the most frequent first.
+
+    The reason for a failed rollout is part of its status, and is not repeated.
+    """
+    if not service.problems:
+        return tuple(filter(None, (_restart_loop_hint(service),)))
+    if service.is_converged or service.problems[0] in _status_text(service):
+        return ()
+    return service.problems[:PROBLEMS_SHOWN_MAX]

@@ -1,1 +1,0 @@
-"""Renders command output on the terminal: tables, progress displays and interactive sessions."""
