@@ -195,6 +195,15 @@ def test_with_start_first_the_last_task_stays_until_the_next_one_runs() -> None:
     assert world.all_tasks() == [new]
 
 
+def test_a_database_is_updated_stop_first_despite_start_first() -> None:
+    """Two servers would write to the same files."""
+    world = World.of(a_record(a_service(image="postgres:17", update=START_FIRST), revision=2))
+    world.tasks[1] = [a_task(1)]
+    (move,) = world.plan().actions
+    assert isinstance(move, MoveTask)
+    assert move.order is UpdateOrder.STOP_FIRST
+
+
 def test_tasks_that_never_start_do_not_pile_up() -> None:
     """Revision after revision that does not come up leaves two tasks of a slot at the most."""
     spec = a_service(update=START_FIRST)

@@ -227,7 +227,9 @@ def test_an_interruption_leaves_the_old_data(cluster: Cluster, tmp_path: Path) -
 
     cluster.alter = interrupted
     Path(staging_path(str(cluster.first)), "left").mkdir(parents=True)
-    _assert_refused(cluster, _tar(tmp_path / "backup", ("a", tarfile.REGTYPE, "")), "was lost")
+    # More than a pipe holds, so the worker has begun to unpack before the interruption.
+    backup = _tar(tmp_path / "backup", ("a", tarfile.REGTYPE, ""), size_bytes=3_000_000)
+    _assert_refused(cluster, backup, "was lost")
     with pytest.raises(Unavailable):
         _move(cluster)
     assert not cluster.engines["n2"].volumes

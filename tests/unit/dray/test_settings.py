@@ -100,6 +100,13 @@ def test_a_file_may_hold_everything(tmp_path: Path) -> None:
     assert settings.labels == (("rack", "7"), ("zone", "a,b"))
 
 
+def test_a_file_may_have_a_byte_order_mark(tmp_path: Path) -> None:
+    """Notepad writes one."""
+    file = tmp_path / "node.toml"
+    file.write_text("gossip_port = 9\n", encoding="utf-8-sig")
+    assert NodeSettings.load(_NODE, {}, default_file=file).gossip_port == 9
+
+
 def test_the_default_file_may_be_missing_and_a_named_one_may_not(tmp_path: Path) -> None:
     """Without a name the usual file is read if it is there; a named one must be."""
     usual = tmp_path / "usual.toml"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -21,6 +22,7 @@ from dray.model import (
     RestartCondition,
     RestartPolicy,
 )
+from dray.node.agent.agent import AgentParts
 from dray.node.agent.core.container_request import AttemptSpec, container_request
 from dray.node.agent.session.image_queries import read_image
 from dray.node.agent.tasks.contents import Content, ContentFiles
@@ -70,6 +72,19 @@ async def test_an_image_is_copied_once_and_runs_without_its_digest(tmp_path: Pat
     request = container_request(a_work(), ContainerNetwork("none"), mounts=(), shared={})
     assert isinstance(await images.create(request), Created)
     assert [piece async for piece in read_image(runtime, ImageLookup(PINNED))]
+
+
+async def test_a_task_runs_with_the_image_of_another_node(tmp_path: Path, monkeypatch) -> None:
+    """The agent falls back on a copy when the registry refuses."""
+
+    def peer(_):
+        return read_image(a_runtime(PINNED), ImageLookup(PINNED))
+
+    monkeypatch.setattr("tests.node_agent.AgentParts", partial(AgentParts, peer_image=peer))
+    node = await asyncio.to_thread(Rig, tmp_path / "n", a_runtime)
+    async with node.daemon():
+        await node.assign(a_task(1), entries=(an_entry(image=ImageOptions(PINNED)),))
+        assert (await node.reached(AttemptState.RUNNING)).attempt == 1
 
 
 async def test_a_silent_registry_is_not_waited_for(tmp_path: Path) -> None:

@@ -1,0 +1,84 @@
+"""`dray up` stores image pins and copies of local files; `dray down` counts removed volumes."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from dray.cli.app import main
+from dray.cli.exit_status import ExitCode
+from dray.model import ProjectSpec, VolumeSpec
+from dray.scheduler.store.core import keys
+from dray.scheduler.store.interface import Delete
+from dray.views import ImageInfo, StorageAnswer, StoredVolume
+from tests.builders import node_id
+from tests.contract.client.rig import cluster, with_nodes
+from tests.contract.client.test_commands import typed
+
+OLD_DIGEST, NEW_DIGEST = "sha256:" + "1" * 64, "sha256:" + "2" * 64
+
+
+async def up(made, directory, service, *flags):
+    """Deploy one service from a directory, and return the project that the cluster has stored."""
+    file = directory / "compose.yaml"
+    await asyncio.to_thread(file.write_text, f"name: shop\nservices:\n  web: {service}\n")
+    environment = {"DRAY_HOST": str(made.first.address), "HOME": str(directory)}
+    status = await asyncio.to_thread(main, ["up", "-d", "-f", str(file), *flags], environment)
+    assert status == ExitCode.CONVERGED
+    async with made.client() as client:
+        return (await client.get_project("shop")).spec
+
+
+async def test_up_pins_a_tag_until_it_is_pulled_again(tmp_path):
+    """The tag moves after the first `up`."""
+    async with cluster() as made:
+        await with_nodes(made, 1)
+        for in_registry, flags, pinned in (
+            (OLD_DIGEST, (), OLD_DIGEST),
+            (NEW_DIGEST, (), OLD_DIGEST),
+            (NEW_DIGEST, ("--pull", "always"), NEW_DIGEST),
+        ):
+            made.first.relays.scripts[node_id(1)] = [ImageInfo(digests=(in_registry,))]
+            (service,) = (await up(made, tmp_path, "{image: 'web:latest'}", *flags)).services
+            assert service.pinned_image.reference == f"web:latest@{pinned}"
+
+
+@pytest.fixture
+def directory(tmp_path):
+    """Return a project directory with a world-readable `app.conf` beside it."""
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "app.conf").write_text("port 80")
+    (tmp_path / "app.conf").chmod(0o644)
+    return tmp_path / "shop"
+
+
+async def test_up_copies_a_file_from_outside_the_project_directory(directory):
+    """As a bind mount it would become an empty directory on another node."""
+    async with cluster() as made:
+        await with_nodes(made, 2)
+        service = "{image: web, volumes: ['../app.conf:/etc/app.conf:ro']}"
+        project = await up(made, directory, service)
+    container = project.services[0].task.container
+    assert not container.mounts
+    assert [config.target for config in container.configs] == ["/etc/app.conf"]
+
+
+async def test_down_does_not_count_a_volume_that_stays():
+    """The project declares two volumes, but a user had created one of them."""
+    own, manual = StoredVolume("own", "local", "shop"), StoredVolume("manual", "local", "")
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        volumes = (VolumeSpec("manual", "manual"), VolumeSpec("own", "own"))
+        await client.apply_project(ProjectSpec("shop", (), volumes=volumes))
+        scripts, mirror = made.first.relays.scripts, made.first.mirror
+        scripts[node_id(1)] = [StorageAnswer((), (manual, own))]
+        snapshot = mirror.snapshot
+        down = asyncio.create_task(typed(made, "down", "-p", "shop", "--volumes"))
+        while not (await client.get_project("shop")).project.is_removing:
+            snapshot = await mirror.wait_changed(snapshot.revision)
+        scripts[node_id(1)] = [StorageAnswer((), (manual,))]
+        await made.write(Delete(keys.project_key("shop")))
+        status, out, err = await down
+    assert (status, out) == (ExitCode.CONVERGED, "project shop: removed, 0 tasks, 1 volume\n")
+    assert "volume manual is kept on n1" in err
