@@ -35,7 +35,7 @@ from dray.addresses import HostPort, parse_host_port
 from dray.client import Client, ClientLimits
 from dray.errors import DrayError
 from dray.model import ProjectSpec
-from dray.scheduler.store.etcd import EtcdLimits, EtcdStore
+from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts
 from dray.scheduler.store.interface import Put, Txn
 from tests.builders import a_service, an_info
 from tests.lab.etcd import EtcdCluster
@@ -147,7 +147,7 @@ async def rig(folder: Path) -> AsyncIterator[Rig]:
 
 @contextlib.asynccontextmanager
 async def _store(addresses: Sequence[HostPort]) -> AsyncIterator[EtcdStore]:
-    limits = EtcdLimits(call_s=2.0, attempt_s=1.0, write_s=1.0, connect_s=1.0)
+    limits = EtcdTimeouts(call_s=2.0, attempt_s=1.0, write_s=1.0, connect_s=1.0)
     store = EtcdStore(addresses, None, limits=limits)
     try:
         yield store

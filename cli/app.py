@@ -157,7 +157,7 @@ def _run(arguments: Sequence[str], environment: Mapping[str, str] | None) -> int
     given, rest = parser.parse_known_args(parser.words)
     verb: str | None = given.verb
     if rest:
-        _refuse_flags(verb or "", rest)
+        _refuse_unknown_arguments(verb or "", rest)
     if verb is None:
         parser.print_help()
         return ExitCode.USAGE
@@ -210,7 +210,7 @@ def _move_flags_after_verb(arguments: list[str]) -> list[str]:
         raise UsageError(f"no command after {' '.join(arguments)}", hint="see `dray --help`")
     verb, rest = arguments[at : at + 1], arguments[at + 1 :]
     if verb and verb[0].startswith("-") and verb[0] not in {"-h", "--help"}:
-        _refuse_flags("", verb)
+        _refuse_unknown_arguments("", verb)
     if verb == ["convert"]:  # as Compose called it
         verb = ["config"]
     if verb in (["ls"], ["version"]):  # as in Compose, these ignore project flags
@@ -218,7 +218,7 @@ def _move_flags_after_verb(arguments: list[str]) -> list[str]:
     return [*own, *verb, *moved, *rest]
 
 
-def _refuse_flags(verb: str, unknown: Sequence[str]) -> NoReturn:
+def _refuse_unknown_arguments(verb: str, unknown: Sequence[str]) -> NoReturn:
     from dray.cli.command_line.compose_flags import hint_for
 
     raise UsageError(f"unrecognized arguments: {' '.join(unknown)}", hint=hint_for(verb, unknown))

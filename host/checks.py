@@ -253,11 +253,13 @@ def _try_in_namespace(*argv: str, text: str = "") -> str:
 
 def _sample_nft_rules() -> str:
     """Return nftables rules with every expression that the node uses."""
-    lines = ruleset.skeleton(ruleset.Layout("10.192.0.0/23", "10.192.0.0/11", "10.224.0.0/16"))
+    lines = ruleset.base_table_commands(
+        ruleset.Layout("10.192.0.0/23", "10.192.0.0/11", "10.224.0.0/16")
+    )
     for position in range(2):
-        lines += ruleset.place_structure("vip", position)
+        lines += ruleset.backend_map_commands("vip", position)
     for is_sticky in (False, True):
-        lines += ruleset.pick_structure("vip", 2, is_sticky=is_sticky)
+        lines += ruleset.picker_chain_commands("vip", 2, is_sticky=is_sticky)
     return "\n".join(lines) + "\n"
 
 

@@ -107,14 +107,14 @@ class Setup:
         from dray.scheduler import bootstrap, init
 
         steps = self._steps
-        wanted = init.ranges_of(*ranges)
+        wanted = init.ranges_with_defaults(*ranges)
         address = await steps.address(place)
         own_ranges = (wanted.range_cidr, wanted.vip_range_cidr)
         await steps.check(place, address, is_manager=True, ranges=own_ranges)
         await steps.begin("init", place)
         store_authority = await asyncio.to_thread(steps.make_keys, address)
         store = await steps.start_first_store(place, address)
-        founded = await bootstrap.found(
+        founded = await bootstrap.bootstrap_cluster(
             store,
             await asyncio.to_thread(self._layout.store_identity.read),
             secrets_key=await asyncio.to_thread(self._layout.secrets_key.read_bytes),
@@ -149,7 +149,7 @@ class Setup:
         await steps.begin("secure", place)
         store_authority = await asyncio.to_thread(steps.make_keys, address)
         store = await steps.start_first_store(place, address)
-        target = migration.Target(
+        target = migration.MigrationTarget(
             store,
             await asyncio.to_thread(self._layout.store_identity.read),
             HostPort(address, API_PORT),
@@ -158,7 +158,7 @@ class Setup:
             ADMIN,
         )
         steps.say("schedulers stop for a moment; containers, restarts and DNS are not affected")
-        founded = await migration.move(scheduler, target)
+        founded = await migration.migrate_cluster(scheduler, target)
         return await self._start("secure", place, address, founded)
 
     async def wait_for_rejoined_nodes(self, made: CreatedCluster) -> tuple[str, ...]:

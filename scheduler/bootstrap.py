@@ -28,8 +28,8 @@ from dray.views import Role, User
 __all__ = [
     "BootstrapRecords",
     "BootstrappedCluster",
+    "bootstrap_cluster",
     "bootstrap_in_store",
-    "found",
     "read_bootstrapped_cluster",
     "write_bootstrap_records",
 ]
@@ -64,7 +64,7 @@ class BootstrapRecords:
     tokens: tuple[TokenRecord, ...] = ()
 
 
-async def found(
+async def bootstrap_cluster(
     address: HostPort,
     tls: Tls,
     *,
@@ -106,7 +106,7 @@ async def bootstrap_in_store(
     ranges: Ranges,
     now_unix_s: float,
 ) -> BootstrappedCluster:
-    """Bootstrap a cluster in an open store; see `found`."""
+    """Bootstrap a cluster in an open store; see `bootstrap_cluster`."""
     ids = RandomIds(secrets.randbits)
     cluster, keyring = new_cluster(
         ranges, ids=ids, random_bytes=secrets.token_bytes, now_unix_s=now_unix_s

@@ -69,7 +69,15 @@ from dray.scheduler.store.interface import (
 from dray.tls import Tls, TlsFiles, read_authority
 from dray.views import JoinToken, TokenKind
 
-__all__ = ["Stores", "Target", "close", "copy", "migrate_between_stores", "move", "reopen"]
+__all__ = [
+    "MigrationTarget",
+    "Stores",
+    "close",
+    "copy",
+    "migrate_between_stores",
+    "migrate_cluster",
+    "reopen",
+]
 
 TOKEN_TTL_S: Final = 3_600.0  # long enough for a node that is rebooting
 ANNOUNCE_TIMEOUT_S: Final = 60.0  # after an interrupted attempt, schedulers must start first
@@ -91,7 +99,7 @@ _SKIPPED_KINDS: Final = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class MigrationTarget:
     """The destination of a migration.
 
     Attributes:
@@ -111,7 +119,9 @@ class Target:
     admin: str
 
 
-async def move(settings: SchedulerSettings, target: Target) -> BootstrappedCluster:
+async def migrate_cluster(
+    settings: SchedulerSettings, target: MigrationTarget
+) -> BootstrappedCluster:
     """Migrate a scheduler's cluster, completing an interrupted earlier attempt if there is one.
 
     Raises:
@@ -159,7 +169,7 @@ class Stores:
 
 
 async def migrate_between_stores(
-    stores: Stores, target: Target, clock: Clock
+    stores: Stores, target: MigrationTarget, clock: Clock
 ) -> BootstrappedCluster:
     """Migrate a cluster between two stores, replacing the contents of the new one.
 

@@ -52,7 +52,7 @@ __all__ = [
     "make_cluster",
     "new_cluster",
     "raise_generation",
-    "ranges_of",
+    "ranges_with_defaults",
     "run_init",
 ]
 
@@ -81,7 +81,7 @@ class Ranges:
     node_prefix_length: int = _DEFAULTS.node_prefix_length
 
 
-def ranges_of(
+def ranges_with_defaults(
     range_cidr: str | None, vip_range_cidr: str | None, node_prefix_length: int | None
 ) -> Ranges:
     """Return the ranges that were asked for; None: the default."""
@@ -319,7 +319,7 @@ def run_init(
     addresses = parse_service_urls(urls)
     tls = _read_tls_files(files, is_tls=addresses[0].is_tls)
     cluster, keyring = new_cluster(
-        ranges_of(*ranges),
+        ranges_with_defaults(*ranges),
         ids=RandomIds(secrets.randbits),
         random_bytes=secrets.token_bytes,
         now_unix_s=SystemClock().unix_s(),

@@ -70,7 +70,7 @@ from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import AUTHORITY, content_key
 from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord
-from dray.scheduler.store.etcd import EtcdLimits, EtcdStore, Login
+from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts, Login
 from dray.scheduler.store.etcd.member_sync import (
     are_all_members_healthy,
     current_status,
@@ -202,7 +202,7 @@ class Server:
         call_s = ttl_s * ELECTION_TIMEOUT_FRACTION
         # Half the timeout per server: a slow disk responds late, and retries make it slower.
         half_s = call_s / 2
-        quick = EtcdLimits(
+        quick = EtcdTimeouts(
             call_s, attempt_s=half_s, write_s=call_s, idempotent_write_s=half_s, connect_s=half_s
         )
         store, election_store = self._new_store_client(None), self._new_store_client(quick)
@@ -320,7 +320,7 @@ class Server:
             await self._absent.has_compared.wait()
         await parts.election.run(lambda term: self._lead(parts, term))
 
-    def _new_store_client(self, limits: EtcdLimits | None) -> EtcdStore:
+    def _new_store_client(self, limits: EtcdTimeouts | None) -> EtcdStore:
         password = self._settings.etcd_password.get_secret_value()
         # A client created later starts with the servers that the others have discovered.
         known = next((client.addresses for client in tuple(self._stores)), None)

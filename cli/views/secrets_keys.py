@@ -31,7 +31,7 @@ class SecretsKeysView:
         return Table(("WHAT", "HOW"), tuple(rows))
 
     def _state(self, key: SecretsKey) -> str:
-        role = "encrypts and decrypts" if key.is_sealing else "opens"
+        role = "encrypts and decrypts" if key.is_sealing else "decrypts"
         if not key.created_unix_s:
             return f"{role}; the first key"
         return f"{role}; created {format_age(key.created_unix_s, self.now_s)} ago"

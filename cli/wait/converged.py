@@ -78,11 +78,11 @@ async def wait_for(
             async with asyncio.timeout(limit_s) as limit:
                 with progress_display(context, progress) as show:
 
-                    def follow(lines: list[str]) -> None:
+                    def on_progress(lines: list[str]) -> None:
                         show(lines)
                         limit.reschedule(began_s + limit_s + progress.pauses_s())
 
-                    outcome = await wait_for_outcome(client, project, progress, follow)
+                    outcome = await wait_for_outcome(client, project, progress, on_progress)
         if outcome is Outcome.CONVERGED:
             for line in progress.warnings():
                 context.warn(f"warning: {line}")

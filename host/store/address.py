@@ -190,11 +190,11 @@ class _AddressChange:
     async def _ask(
         self, addresses: Sequence[str], ask: Callable[[EtcdMembers], Awaitable[_T]]
     ) -> _T:
-        from dray.scheduler.store.etcd.calls import EtcdLimits
+        from dray.scheduler.store.etcd.calls import EtcdTimeouts
         from dray.scheduler.store.etcd.members import EtcdMembers
 
         tls = await asyncio.to_thread(self._layout.store_identity.read)
-        limits = EtcdLimits(call_s=3.0, attempt_s=3.0, write_s=3.0)
+        limits = EtcdTimeouts(call_s=3.0, attempt_s=3.0, write_s=3.0)
         hosts = [HostPort(address, STORE_PORT) for address in addresses]
         members = EtcdMembers(hosts, tls, limits=limits)
         try:

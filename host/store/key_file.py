@@ -15,4 +15,4 @@ def read_key_file(path: Path) -> dict[int, bytes]:
     Raises:
         FailedPrecondition: It cannot be read, or holds something else.
     """
-    return {sealing.number_of(key): key for key in sealing.parted(sealing.read_keys(path))}
+    return {sealing.key_number(key): key for key in sealing.split_keys(sealing.read_keys(path))}

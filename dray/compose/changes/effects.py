@@ -41,7 +41,7 @@ _NEXT_START: Final = Row(Consequence.NOTHING, "applies at the next start")
 _NEXT_UPDATE: Final = Row(Consequence.NOTHING, "applies to this update already")
 _NO_EFFECT: Final = Row(Consequence.NOTHING, "has no effect here")
 _METADATA_ONLY: Final = Row(Consequence.IN_PLACE, "stored and shown")
-_REPLACED: Final = Row(Consequence.NEW_TASK)
+_REPLACES_TASKS: Final = Row(Consequence.NEW_TASK)
 _MOVED: Final = Row(Consequence.IN_PLACE, "only tasks whose node no longer fits are moved")
 _RENAMED: Final = Row(Consequence.NEW_TASK, "another name means another one")
 _CREATION_ONLY: Final = Row(
@@ -57,13 +57,13 @@ ROWS: Final[dict[str, Row]] = {
     "gang": _NEW_TASKS_ONLY,
     "labels": _METADATA_ONLY,
     "services.name": Row(Consequence.NEW_TASK, "another name means another service"),
-    "services.task": _REPLACED,
+    "services.task": _REPLACES_TASKS,
     "services.task.restart": Row(
         Consequence.IN_PLACE,
         "also by `restart`: applies at once; what has ended starts again if the new rule says so",
     ),
-    "services.image_pin": _REPLACED,
-    "services.mode.kind": _REPLACED,
+    "services.image_pin": _REPLACES_TASKS,
+    "services.mode.kind": _REPLACES_TASKS,
     "services.mode.replicas": Row(
         Consequence.IN_PLACE, "tasks are added, or the last ones stopped"
     ),
@@ -72,16 +72,16 @@ ROWS: Final[dict[str, Row]] = {
     ),
     "services.placement.constraints": _MOVED,
     "services.placement.spread_over": _NEW_TASKS_ONLY,
-    "services.placement.replicas_per_node_max": _REPLACED,
+    "services.placement.replicas_per_node_max": _REPLACES_TASKS,
     "services.placement.platforms": _MOVED,
     "services.update": _NEXT_UPDATE,
     "services.rollback": _NEXT_UPDATE,
     "services.endpoint_mode": Row(Consequence.IN_PLACE, "DNS answers in the new way at once"),
-    "services.ports": _REPLACED,
+    "services.ports": _REPLACES_TASKS,
     "services.ports.takes_over": Row(Consequence.IN_PLACE, "nodes open or close the port"),
     "services.depends_on": _NEXT_START,
     "services.labels": _METADATA_ONLY,
-    "services.dray.singleton": _REPLACED,
+    "services.dray.singleton": _REPLACES_TASKS,
     "services.dray.priority": _NEW_TASKS_ONLY,
     "services.dray.preempt": _NEW_TASKS_ONLY,
     "services.dray.policy": _NEW_TASKS_ONLY,
@@ -102,8 +102,8 @@ ROWS: Final[dict[str, Row]] = {
     "services.dray.ingress": Row(Consequence.IN_PLACE, "proxies follow within a second"),
     "networks.key": _RENAMED,
     "networks.name": _RENAMED,
-    "networks.external": _REPLACED,
-    "networks.internal": _REPLACED,
+    "networks.external": _REPLACES_TASKS,
+    "networks.internal": _REPLACES_TASKS,
     "networks.attachable": _NO_EFFECT,
     "networks.driver": _NO_EFFECT,
     "networks.driver_opts": _NO_EFFECT,
@@ -117,24 +117,24 @@ ROWS: Final[dict[str, Row]] = {
         Consequence.NEW_TASK,
         "another volume, with its existing data if there is one; the first one keeps its data",
     ),
-    "volumes.external": _REPLACED,
+    "volumes.external": _REPLACES_TASKS,
     "volumes.driver": _CREATION_ONLY,
     "volumes.driver_opts": _CREATION_ONLY,
     "volumes.labels": _CREATION_ONLY,
     "configs.key": _RENAMED,
     "configs.name": _RENAMED,
-    "configs.external": _REPLACED,
-    "configs.content": _REPLACED,
+    "configs.external": _REPLACES_TASKS,
+    "configs.content": _REPLACES_TASKS,
     "configs.labels": _METADATA_ONLY,
-    "configs.template_driver": _REPLACED,
+    "configs.template_driver": _REPLACES_TASKS,
     "secrets.key": _RENAMED,
     "secrets.name": _RENAMED,
-    "secrets.external": _REPLACED,
-    "secrets.content": _REPLACED,
+    "secrets.external": _REPLACES_TASKS,
+    "secrets.content": _REPLACES_TASKS,
     "secrets.labels": _METADATA_ONLY,
-    "secrets.driver": _REPLACED,
-    "secrets.driver_opts": _REPLACED,
-    "secrets.template_driver": _REPLACED,
+    "secrets.driver": _REPLACES_TASKS,
+    "secrets.driver_opts": _REPLACES_TASKS,
+    "secrets.template_driver": _REPLACES_TASKS,
 }
 
 

@@ -99,7 +99,7 @@ _MODES: Final[tuple[tuple[str, str, str, str], ...]] = (  # field, key, what is 
 )
 _SHARED_NAMESPACE_MODES: Final = (NetworkMode.SERVICE, NetworkMode.CONTAINER)
 # Devices that any number of programs have open at once.
-_SHARED_DEVICES: Final = re.compile(
+_SHAREABLE_DEVICE_PATTERN: Final = re.compile(
     r"/dev/(null|zero|full|u?random|tty|fuse|kvm|kfd|vhost-net|vhost-vsock|net/tun|dri(/.*)?"
     r"|nvidia.*|dxg|snd(/.*)?|shm)|.*=.*"
 )
@@ -158,7 +158,7 @@ def stop_first_reason(service: ServiceSpec) -> str:
     if has_database_files(task.container):
         return "both would write to the files of one database"
     devices = (mapping.source for mapping in task.container.devices)
-    device = next((path for path in devices if not _SHARED_DEVICES.fullmatch(path)), "")
+    device = next((path for path in devices if not _SHAREABLE_DEVICE_PATTERN.fullmatch(path)), "")
     return f"both would use {device}" if device else ""
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import dataclasses
 
 from dray.errors import FailedPrecondition
-from dray.scheduler.api.core.sealing import Sealer, number_of, parted
+from dray.scheduler.api.core.sealing import Sealer, key_number, split_keys
 from dray.scheduler.store.core.keys import AUTHORITY
 from dray.scheduler.store.core.records import SealedKey, SealingRecord
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -32,7 +32,7 @@ _KEY_DESCRIPTION = "the new key of the secrets"
 
 def first_record(sealer: Sealer) -> SealingRecord:
     """Return the record of a cluster whose key was never rotated."""
-    numbers = [number_of(key) for key in parted(sealer.keys)]
+    numbers = [key_number(key) for key in split_keys(sealer.keys)]
     return SealingRecord(tuple(map(SealedKey, numbers)), sealer.number)
 
 
@@ -40,7 +40,7 @@ def next_record(
     record: SealingRecord, sealer: Sealer, key: bytes, now_unix_s: float
 ) -> SealingRecord:
     """Return the record with a new key added, not yet active."""
-    number = number_of(key)
+    number = key_number(key)
     content, sealed_by = sealer.seal_bytes(key, _associated_data(number))
     new = SealedKey(number, content, sealed_by, now_unix_s)
     return SealingRecord((new, *record.keys), record.sealing)
@@ -56,7 +56,7 @@ def resolve_keys(record: SealingRecord, keys: bytes) -> bytes:
     Raises:
         FailedPrecondition: None of them decrypts the active key.
     """
-    known = {number_of(key): key for key in parted(keys)}
+    known = {key_number(key): key for key in split_keys(keys)}
     for stored in reversed(record.keys):  # each key is encrypted with an older one
         if stored.number not in known and stored.content and stored.sealed_by in known:
             opener = Sealer(known[stored.sealed_by])

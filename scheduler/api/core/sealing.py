@@ -22,22 +22,22 @@ from dray.errors import FailedPrecondition
 from dray.model import ContentKind
 from dray.scheduler.store.core.records import ContentRecord, IngressKey
 
-__all__ = ["KEYS_MAX", "KEY_BYTES", "NO_SEALER", "Sealer", "number_of", "parted", "read_keys"]
+__all__ = ["KEYS_MAX", "KEY_BYTES", "NO_SEALER", "Sealer", "key_number", "read_keys", "split_keys"]
 
 KEY_BYTES: Final = 32
 KEYS_MAX: Final = 8
 _NONCE_BYTES: Final = 12
-_NUMBER_BYTES: Final = 4  # of the key's digest: identifies a key without revealing it
+_KEY_ID_BYTES: Final = 4  # of the key's digest: identifies a key without revealing it
 _HINT: Final = "all schedulers need the same --secrets-key"
 
 
-def number_of(key: bytes) -> int:
+def key_number(key: bytes) -> int:
     """Return the number that identifies a key in encrypted values."""
     digest = hashlib.sha256(b"dray secrets key" + key).digest()
-    return int.from_bytes(digest[:_NUMBER_BYTES], "big") or 1
+    return int.from_bytes(digest[:_KEY_ID_BYTES], "big") or 1
 
 
-def parted(keys: bytes) -> tuple[bytes, ...]:
+def split_keys(keys: bytes) -> tuple[bytes, ...]:
     """Split a key file's content into keys, the active one first."""
     assert len(keys) % KEY_BYTES == 0
     return tuple(keys[start : start + KEY_BYTES] for start in range(0, len(keys), KEY_BYTES))
@@ -64,7 +64,7 @@ class Sealer:
     def take(self, keys: bytes) -> None:
         """Replace the keys."""
         assert keys
-        self._ciphers = {number_of(key): AESGCM(key) for key in parted(keys)}
+        self._ciphers = {key_number(key): AESGCM(key) for key in split_keys(keys)}
         self._keys = keys
 
     @property

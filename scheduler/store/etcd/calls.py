@@ -38,7 +38,7 @@ __all__ = [
     "Effect",
     "Endpoint",
     "Endpoints",
-    "EtcdLimits",
+    "EtcdTimeouts",
     "Login",
     "Method",
     "NotApplied",
@@ -69,7 +69,7 @@ _FAILED_STATES: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class EtcdLimits:
+class EtcdTimeouts:
     """The timeouts of calls to etcd, in seconds.
 
     Attributes:
@@ -79,9 +79,9 @@ class EtcdLimits:
         write_s: A write that is not retried. One in flight during an etcd election (1 to 2 s) is
             never answered, so waiting longer is useless; a shorter timeout reports writes as
             ambiguous that a slow disk is still processing.
-        again_s: The first attempts of an idempotent write: one sent to a dead leader is never
-            answered, and etcd elects a new one in 1 to 2 s. It grows with the size of the write,
-            and doubles after each pass over the servers, for slow disks.
+        idempotent_write_s: The first attempts of an idempotent write: one sent to a dead leader is
+            never answered, and etcd elects a new one in 1 to 2 s. It grows with the size of the
+            write, and doubles after each pass over the servers, for slow disks.
         away_s: One call while no server accepts connections. Each server is tried once.
         connect_s: Connecting to a server.
         pause: The backoff after each pass in which every server has failed.
@@ -263,7 +263,7 @@ class Endpoints:
         *,
         insecure: bool,
         rng: random.Random,
-        limits: EtcdLimits,
+        limits: EtcdTimeouts,
         log: Logger,
         login: Login | None = None,
     ) -> None:

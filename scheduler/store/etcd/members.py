@@ -23,7 +23,7 @@ from dray.errors import (
 )
 from dray.log import get_logger
 from dray.retry import Backoff
-from dray.scheduler.store.etcd.calls import Effect, Endpoints, EtcdLimits, Method
+from dray.scheduler.store.etcd.calls import Effect, Endpoints, EtcdTimeouts, Method
 from dray.scheduler.store.etcd.errors import UNHEALTHY
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls
@@ -49,7 +49,7 @@ _PROMOTE: Final[Method[pb.MemberPromoteRequest, pb.MemberPromoteResponse]] = Met
 )
 
 # A change is refused until all servers have been connected for 5 s, so a call outlasts that.
-MEMBERSHIP_TIMEOUTS: Final = EtcdLimits(
+MEMBERSHIP_TIMEOUTS: Final = EtcdTimeouts(
     call_s=15.0, idempotent_write_s=5.0, away_s=5.0, pause=Backoff(first_s=0.25, max_s=1.0)
 )
 RETRY_INTERVAL_S: Final = 0.5
@@ -113,7 +113,7 @@ class EtcdMembers:
         addresses: Sequence[HostPort],
         tls: Tls | None,
         *,
-        limits: EtcdLimits = MEMBERSHIP_TIMEOUTS,
+        limits: EtcdTimeouts = MEMBERSHIP_TIMEOUTS,
     ) -> None:
         """Make a client; nothing is sent before the first call. Needs a running event loop.
 

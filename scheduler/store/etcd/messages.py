@@ -35,7 +35,7 @@ __all__ = [
 ]
 
 # etcd says "memberID:10276657743932975437 alarm:NOSPACE" among the errors of its status.
-_ALARM: Final = re.compile(r"memberID:(\d+)\s+alarm:(\w+)")
+_ALARM_PATTERN: Final = re.compile(r"memberID:(\d+)\s+alarm:(\w+)")
 
 
 def prefix_end(prefix: bytes) -> bytes:
@@ -129,7 +129,7 @@ def member_of(address: str, status: pb.StatusResponse) -> StoreMember:
     alarms = {
         kind
         for text in status.errors
-        for member, kind in _ALARM.findall(text)
+        for member, kind in _ALARM_PATTERN.findall(text)
         if int(member) == member_id
     }
     return StoreMember(

@@ -13,7 +13,7 @@ import grpc
 from dray.addresses import HostPort
 from dray.errors import PeerMisbehaved, Unavailable
 from dray.log import get_logger
-from dray.scheduler.store.etcd.calls import Effect, Endpoint, Endpoints, EtcdLimits, Method
+from dray.scheduler.store.etcd.calls import Effect, Endpoint, Endpoints, EtcdTimeouts, Method
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls
 
@@ -48,7 +48,7 @@ async def save_snapshot(
         tls,
         insecure=False,
         rng=random.Random(),
-        limits=EtcdLimits(),
+        limits=EtcdTimeouts(),
         log=get_logger("store"),
     )
     try:

@@ -23,7 +23,7 @@ from dray.scheduler.store.etcd.calls import (
     Effect,
     Endpoint,
     Endpoints,
-    EtcdLimits,
+    EtcdTimeouts,
     Login,
     Method,
     NotApplied,
@@ -93,7 +93,7 @@ class EtcdStore:
         *,
         insecure: bool = False,
         rng: random.Random | None = None,
-        limits: EtcdLimits | None = None,
+        limits: EtcdTimeouts | None = None,
         log: Logger | None = None,
         login: Login | None = None,
     ) -> None:
@@ -113,7 +113,7 @@ class EtcdStore:
             tls,
             insecure=insecure,
             rng=rng or random.Random(),
-            limits=limits or EtcdLimits(),
+            limits=limits or EtcdTimeouts(),
             log=log or get_logger("store"),
             login=login,
         )

@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from dray.addresses import parse_host_port
 from dray.clock import ManualClock
 from dray.model import StoreRevision
-from dray.scheduler.store.etcd import EtcdLimits, EtcdStore
+from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts
 from dray.scheduler.store.interface import (
     Changes,
     Committed,
@@ -96,7 +96,7 @@ class EtcdRig(Rig):
         super().__init__()
         self.cluster = cluster
 
-    def client(self, limits: EtcdLimits | None = None) -> EtcdStore:
+    def client(self, limits: EtcdTimeouts | None = None) -> EtcdStore:
         """Return a new client."""
         addresses = [parse_host_port(endpoint) for endpoint in self.cluster.endpoints]
         return EtcdStore(addresses, None, limits=limits)

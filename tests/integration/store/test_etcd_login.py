@@ -11,7 +11,7 @@ import pytest
 from dray.addresses import parse_host_port
 from dray.errors import PermissionDenied, Unavailable
 from dray.model import StoreRevision
-from dray.scheduler.store.etcd import EtcdLimits, EtcdStore, Login
+from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts, Login
 from dray.scheduler.store.interface import Committed, Put, Txn
 from dray.tls import Tls, read_authority
 from tests.certificates import Authority
@@ -119,7 +119,7 @@ async def test_an_authority_and_a_password_are_enough(
     etcd, ours, another = tls_etcd
     address, login = parse_host_port(etcd.members[0].endpoint), Login("dray", "secret")
     store = EtcdStore([address], ours, login=login)
-    stranger = EtcdStore([address], another, login=login, limits=EtcdLimits(call_s=3.0))
+    stranger = EtcdStore([address], another, login=login, limits=EtcdTimeouts(call_s=3.0))
     try:
         async with asyncio.timeout(DEADLINE_S):
             outcome = await store.commit(Txn((), (Put("/dray/a", b"1"),)))

@@ -25,7 +25,7 @@ from dray.model import StoreRevision
 from dray.scheduler.api.core.etcd_servers import etcd_statuses
 from dray.scheduler.api.core.state import State
 from dray.scheduler.planning.reconcile import TaskIndex
-from dray.scheduler.store.etcd import EtcdLimits, EtcdStore
+from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts
 from dray.scheduler.store.interface import (
     Changes,
     Committed,
@@ -47,7 +47,7 @@ PREFIX: Final = "/integration/"
 SOON_S: Final = 20.0  # far above every bound: a hang, not a slow machine
 SILENT_CALL_S: Final = 5.0  # attempt_s = 2, and an etcd election where the silent one led
 SILENT_WATCH_S: Final = 11.0  # keepalive 5 + 2, and the same
-CALL_S: Final = EtcdLimits().call_s + 2.0
+CALL_S: Final = EtcdTimeouts().call_s + 2.0
 
 _numbers = itertools.count(1)
 
@@ -359,7 +359,7 @@ async def test_write_without_a_connection_is_not_ambiguous(etcd1: EtcdCluster) -
 async def test_that_all_of_etcd_is_away_is_said_soon(etcd3: EtcdCluster) -> None:
     """Whoever may wait for an hour is told after a second, and served again when it is back."""
     ends = [parse_host_port(end) for end in etcd3.endpoints]
-    limits = EtcdLimits(call_s=3_600.0, away_s=1.0)
+    limits = EtcdTimeouts(call_s=3_600.0, away_s=1.0)
     store = EtcdStore(ends, None, rng=random.Random(1), limits=limits)
     prefix = new_prefix()
     try:

@@ -29,7 +29,7 @@ from dray.host.store.members import (
     remove_member,
 )
 from dray.ports import STORE_PORT
-from dray.scheduler.store.etcd import EtcdLimits, EtcdStore
+from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts
 from dray.scheduler.store.etcd.member_sync import current_status
 from dray.scheduler.store.etcd.members import EtcdMember, EtcdMembers
 from dray.scheduler.store.interface import Committed, Put, Txn
@@ -39,7 +39,7 @@ from tests.lab.wait import wait_for
 
 T = TypeVar("T")
 
-QUICK = EtcdLimits(call_s=2.0, attempt_s=1.0, write_s=2.0, away_s=1.0, connect_s=1.0)
+QUICK = EtcdTimeouts(call_s=2.0, attempt_s=1.0, write_s=2.0, away_s=1.0, connect_s=1.0)
 
 
 @pytest.fixture

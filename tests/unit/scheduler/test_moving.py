@@ -22,7 +22,7 @@ from dray.model import (
 from dray.names import ClusterId
 from dray.scheduler import etcd_migration
 from dray.scheduler.api.core.sealing import KEY_BYTES, NO_SEALER, Sealer
-from dray.scheduler.etcd_migration import Stores, Target, migrate_between_stores
+from dray.scheduler.etcd_migration import MigrationTarget, Stores, migrate_between_stores
 from dray.scheduler.init import Ranges, make_cluster, new_cluster
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import (
@@ -64,7 +64,7 @@ def a_target(clock):
     tls = Tls(b"", b"", b"")
     authority = Authority.new(clock.unix_s())
     here = HostPort("192.0.2.1", 7404)
-    return Target(here, tls, HostPort("192.0.2.1", 7400), NEW_KEY, authority, "admin")
+    return MigrationTarget(here, tls, HostPort("192.0.2.1", 7400), NEW_KEY, authority, "admin")
 
 
 class World:

@@ -42,14 +42,14 @@ __all__ = [
     "TABLE",
     "TUNNEL",
     "Layout",
+    "backend_map_commands",
     "backend_map_name",
+    "base_table_commands",
     "conntrack_timeout_commands",
     "group_chain_commands",
     "network_set_commands",
-    "pick_structure",
+    "picker_chain_commands",
     "picker_chain_name",
-    "place_structure",
-    "skeleton",
 ]
 
 TABLE: Final = "dray"
@@ -133,7 +133,7 @@ def _bounds(cidr: str) -> tuple[int, int]:
     return int(network[0]), int(network[-1])
 
 
-def skeleton(layout: Layout) -> list[str]:
+def base_table_commands(layout: Layout) -> list[str]:
     """Return the commands that recreate the table, without elements."""
     return [
         f"table ip {TABLE}",
@@ -354,7 +354,7 @@ def backend_map_name(family: str, place: int) -> str:
     return f"{family}_{place}"
 
 
-def place_structure(family: str, place: int) -> list[str]:
+def backend_map_commands(family: str, place: int) -> list[str]:
     """Return the commands that add the map and chain for one backend index of a family."""
     key, packet, value, guard = FAMILIES[family]
     name = backend_map_name(family, place)
@@ -373,7 +373,7 @@ def picker_chain_name(family: str, places: int, *, is_sticky: bool) -> str:
     return f"{family}_{'stick' if is_sticky else 'pick'}_{places}"
 
 
-def pick_structure(family: str, places: int, *, is_sticky: bool) -> list[str]:
+def picker_chain_commands(family: str, places: int, *, is_sticky: bool) -> list[str]:
     """Return the commands that add the chain that picks one of `places` backends."""
     name = picker_chain_name(family, places, is_sticky=is_sticky)
     index = (

@@ -20,11 +20,11 @@ from dray.node.network.core.table.ruleset import (
     FAMILIES,
     TABLE,
     Layout,
+    backend_map_commands,
+    base_table_commands,
     group_chain_commands,
     network_set_commands,
-    pick_structure,
-    place_structure,
-    skeleton,
+    picker_chain_commands,
 )
 
 __all__ = ["ELEMENTS_PER_COMMAND", "Entries", "Entry", "TableState", "group_name", "network_name"]
@@ -158,7 +158,9 @@ class TableState:
         self._applied, self._declared = {}, set()
         self._deferred = {entry: None for entry in self._wanted if entry.name == _DEFERRED}
         self._dirty = {entry: None for entry in self._wanted if entry.name != _DEFERRED}
-        return "\n".join(skeleton(self._layout)) + "\n" + self._diff_commands(self._dirty)
+        return (
+            "\n".join(base_table_commands(self._layout)) + "\n" + self._diff_commands(self._dirty)
+        )
 
     def _diff_commands(self, entries: Iterable[Entry]) -> str:
         gone: defaultdict[str, list[str]] = defaultdict(list)
@@ -223,11 +225,11 @@ class TableState:
         places = {(family, place) for family, count, _ in picks for place in range(count)}
         places |= {place for name in names if (place := _parse_backend_map_name(name)) is not None}
         structures += [
-            (f"{family}_{place}", place_structure(family, place))
+            (f"{family}_{place}", backend_map_commands(family, place))
             for family, place in sorted(places)
         ]
         structures += [
-            (target, pick_structure(family, count, is_sticky=is_sticky))
+            (target, picker_chain_commands(family, count, is_sticky=is_sticky))
             for target, (family, count, is_sticky) in zip(
                 sorted(targets - self._groups.keys()), picks, strict=True
             )

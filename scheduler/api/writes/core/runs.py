@@ -43,7 +43,7 @@ def run_service(
         raise InvalidRequest(f"{service} is itself a run", hint=f"run {record.spec.dray.run.job}")
     _check_options(snapshot, project, options)
     job = ServiceKey(project, service)
-    _check_count(snapshot, job)
+    _check_concurrent_runs(snapshot, job)
     run = JobRun(service, next_run_number(snapshot, job))
     asked = dataclasses.replace(record, spec=apply_run_options(record.spec, options), by=call.by)
     run_record = dataclasses.replace(
@@ -126,7 +126,7 @@ def _check_options(snapshot: Snapshot, project: str, options: RunOptions) -> Non
                 raise InvalidRequest(text, context={"field": "options.name"})
 
 
-def _check_count(snapshot: Snapshot, job: ServiceKey) -> None:
+def _check_concurrent_runs(snapshot: Snapshot, job: ServiceKey) -> None:
     runs = (
         record.spec.dray.run
         for record in snapshot.services.values()

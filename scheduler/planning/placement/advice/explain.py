@@ -230,7 +230,7 @@ def _describe_failed_condition(
     """Return the condition that the node fails, and what would change it."""
     match reason:
         case RefusalReason.CONSTRAINT:
-            return _describe_failed_constraints(room, group, node)
+            return _explain_node_mismatch(room, group, node)
         case RefusalReason.TAINT:
             taints = ", ".join(f"{t.key}={t.value}" if t.value else t.key for t in node.taints)
             return f"it is tainted; x-dray.tolerations: [{taints}] would tolerate it"
@@ -293,9 +293,7 @@ def _why_excluded(group: TaskGroup) -> str:
     return "it has a stale copy of the volume; see `dray volume ls` and `dray volume recover`"
 
 
-def _describe_failed_constraints(
-    room: PlacementState, group: TaskGroup, node: PlacementNode
-) -> str:
+def _explain_node_mismatch(room: PlacementState, group: TaskGroup, node: PlacementNode) -> str:
     """Return the constraints that the node fails, the existing values, and what would help."""
     reasons = []
     row = room.view.rows[node.node_id]

@@ -128,7 +128,7 @@ def test_keys_of_the_secrets() -> None:
     reply = GetSecretsKeysResponse(keys=keys, left=3, schedulers=("10.0.0.1:7400",))
     view = SecretsKeysView(reply, NOW_S)
     assert view.table().rows == (
-        ("key 000000ab", "opens; created 1 min ago"),
+        ("key 000000ab", "decrypts; created 1 min ago"),
         ("key cdef0123", "encrypts and decrypts; the first key"),
         ("values to encrypt again", "3"),
         ("schedulers without the newest key", "10.0.0.1:7400"),

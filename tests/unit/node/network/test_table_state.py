@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dray.node.network.core.table.load_balancing import NodePort, service_table
-from dray.node.network.core.table.ruleset import BASE_CHAINS, Layout, skeleton
+from dray.node.network.core.table.ruleset import BASE_CHAINS, Layout, base_table_commands
 from dray.node.network.core.table.state import ELEMENTS_PER_COMMAND, Entry, TableState
 from tests.unit.node.network.builders import LAYOUT, VIP, facts, view
 from tests.unit.node.network.nft_model import Nft
@@ -133,7 +133,7 @@ def test_long_lists_are_cut() -> None:
 def test_the_skeleton_holds_the_addresses_it_was_made_with() -> None:
     """The ranges and the gateway are in it, and every chain that it leads to."""
     nft = Nft()
-    text = "\n".join(skeleton(LAYOUT))
+    text = "\n".join(base_table_commands(LAYOUT))
     nft.carry_out(text)
     assert nft.chains.keys() == BASE_CHAINS
     assert LAYOUT.gateway == "10.192.2.1"

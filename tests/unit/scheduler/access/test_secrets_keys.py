@@ -17,7 +17,7 @@ from dray.scheduler.access.core.secrets_keys import (
     schedulers_missing_key,
     values_with_old_key,
 )
-from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer, number_of
+from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer, key_number
 from dray.scheduler.api.writes.core.cluster.secrets_keys import retire, rotate
 from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.store.core.records import ContentRecord, SchedulerRecord
@@ -42,7 +42,7 @@ def stored(sealed_by: bytes) -> Snapshot:
         ClusterRecord(CLUSTER_ID),
         StoreRevision(5),
         schedulers={each.scheduler_id: each for each in records},
-        sealed_by={"secret": number_of(sealed_by)},
+        sealed_by={"secret": key_number(sealed_by)},
     )
 
 
@@ -75,7 +75,7 @@ def test_each_step_leaves_everything_readable() -> None:
     ):
         retire(sealing, sealer(NEW, OLD))
 
-    last = retire(replace(sealing, sealed_by={"secret": number_of(NEW)}), sealer(NEW, OLD)).after
+    last = retire(replace(sealing, sealed_by={"secret": key_number(NEW)}), sealer(NEW, OLD)).after
     assert last.sealing is not None
     for file in (NEW + OLD, NEW):
         assert resolve_keys(last.sealing, file) == NEW
@@ -121,7 +121,7 @@ def test_the_old_key_stays_while_a_manager_is_off() -> None:
     """It would come back with that one alone, and could open nothing."""
     made = rotate(stored(OLD), sealer(OLD), NEW, CALL).after
     record = activate_newest_key(told(made, ONE, TWO))
-    sealing = replace(made, sealing=record, sealed_by={"secret": number_of(NEW)})
+    sealing = replace(made, sealing=record, sealed_by={"secret": key_number(NEW)})
     with pytest.raises(FailedPrecondition, match=r"no scheduler is running on 10\.0\.0\.3, "):
         retire(sealing, sealer(NEW, OLD), ["10.0.0.1", "10.0.0.3", "10.0.0.2"])
     last = retire(sealing, sealer(NEW, OLD), ["10.0.0.1", "10.0.0.2"]).after.sealing

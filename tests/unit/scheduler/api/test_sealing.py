@@ -15,7 +15,7 @@ from dray.scheduler.api.core.sealing import (
     KEYS_MAX,
     NO_SEALER,
     Sealer,
-    number_of,
+    key_number,
     read_keys,
 )
 from dray.scheduler.store.core.records import ContentRecord
@@ -68,7 +68,7 @@ def test_the_first_of_several_keys_seals_and_all_open() -> None:
     other = b"o" * KEY_BYTES
     old, new = sealer().seal(SECRET), sealer(other).seal(SECRET)
     both = sealer(other + KEY)
-    assert both.seal(SECRET).sealed_by == both.number == number_of(other)
+    assert both.seal(SECRET).sealed_by == both.number == key_number(other)
     assert both.open(old).content == both.open(new).content == b"hunter2"
     both.take(other)
     assert both.open(new).content == b"hunter2"

@@ -11,7 +11,7 @@ import pytest
 from dray.addresses import HostPort
 from dray.errors import Unavailable
 from dray.log import get_logger
-from dray.scheduler.store.etcd.calls import Effect, Endpoint, Endpoints, EtcdLimits, NotApplied
+from dray.scheduler.store.etcd.calls import Effect, Endpoint, Endpoints, EtcdTimeouts, NotApplied
 from tests.simulation.scheduler.loop import VirtualLoop, run_virtual
 
 
@@ -41,7 +41,7 @@ def called_after_s(monkeypatch: pytest.MonkeyPatch, *slow_s: float) -> tuple[flo
             None,
             insecure=True,
             rng=random.Random(1),
-            limits=EtcdLimits(),
+            limits=EtcdTimeouts(),
             log=get_logger(__name__),
         )
 
@@ -92,7 +92,9 @@ def test_a_read_survives_the_removal_of_its_server(monkeypatch):
     async def main(_):
         addresses = [HostPort("10.0.0.1", port) for port in (1, 2)]
         rng, log = random.Random(1), get_logger(__name__)
-        endpoints = Endpoints(addresses, None, insecure=True, rng=rng, limits=EtcdLimits(), log=log)
+        endpoints = Endpoints(
+            addresses, None, insecure=True, rng=rng, limits=EtcdTimeouts(), log=log
+        )
         return await endpoints.call(attempt, what="a read", effect=Effect.NONE)
 
     assert run_virtual(main) == "value"
