@@ -86,7 +86,7 @@ class TaskRunner:
 
     def wake(self) -> None:
         """Make the runner reread the task's state after an external change."""
-        if self._scope is not None:
+        if self._scope is not None and not self._scope.expired():  # else it is about to reread it
             self._scope.reschedule(asyncio.get_running_loop().time())
 
     async def run(self) -> None:

@@ -90,3 +90,15 @@ async def test_only_a_newer_start_revives_a_container_whose_process_exited(rig, 
         rig.engine.come_back()
         await agent._check_all()
         assert (report.container_id in agent.tasks.corrections) is not is_restarted
+
+
+async def test_a_task_may_be_woken_again_before_it_has_resumed(rig):
+    """A stop order and the engine check can wake it in consecutive turns of the event loop."""
+    async with rig.daemon() as agent:
+        await rig.assign(a_task(1))
+        await rig.reached(AttemptState.RUNNING)
+        for _ in range(10):
+            agent._wake(a_task(1).task_id)
+            await asyncio.sleep(0)
+        await rig.assign(a_task(1, stop=True))
+        await rig.reached(AttemptState.STOPPED)
