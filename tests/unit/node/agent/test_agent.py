@@ -732,6 +732,7 @@ async def test_an_end_that_the_engine_has_not_told_is_published_at_once(rig: Fak
         await rig.published(2)
         assert (await rig.reached(S.RUNNING)).attempt == 1
         rig.engine.go_away()
+        rig.engine.containers[report.container_id].started_unix_s += 1  # `docker restart`
         rig.engine.come_back()
         await rig.published(1, 2)
         agent.process_ended(report.container_id, may_return=False)
