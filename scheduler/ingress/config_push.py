@@ -32,7 +32,7 @@ _EMPTY_CONFIG: Final = IngressConfig()
 
 def proxy_nodes(tasks: TaskIndex | None) -> frozenset[NodeId]:
     """Return the nodes that are assigned a proxy task."""
-    proxy_tasks = tasks.service_logs(PROXY) if tasks is not None else ()
+    proxy_tasks = tasks.of_service(PROXY) if tasks is not None else ()
     return frozenset(placed.node_id for placed in proxy_tasks if not placed.task.stop)
 
 

@@ -113,9 +113,7 @@ class ScalingLoop:
             neighbour = partial(_serving_task_of, snapshot, memory, key.project)
             answers = self._external_metrics.answers(key, bounds, serving, neighbour, group)
             traffic = memory.traffic
-            per_s = (
-                traffic.service_logs(key) if traffic.passed_s and bounds.requests_target else None
-            )
+            per_s = traffic.of_service(key) if traffic.passed_s and bounds.requests_target else None
             recommendations = recommend_replicas(
                 record, tasks, observed, memory.usage, answers, per_s, self._clock.unix_s()
             )

@@ -192,7 +192,7 @@ class Cluster:
 
     def _in_use(self, key: ServiceKey) -> set[int]:
         self._index.update(self.snapshot())
-        return {held.task.service_revision for held in self._index.service_logs(key)}
+        return {held.task.service_revision for held in self._index.of_service(key)}
 
     def _content(self, project: str, kind: ContentKind, key: str, digest: bytes) -> ContentRecord:
         item = self._data.item(keys.content_key(project, kind, key, digest))

@@ -127,7 +127,7 @@ def observed_outcome(state: State, record: ServiceRecord) -> RevisionOutcome:
     if record.spec.mode.is_off:
         return RevisionOutcome.UNKNOWN
     key = ServiceKey(record.project, record.spec.name)
-    tasks = [held.task for held in state.index.service_logs(key) if not held.task.stop]
+    tasks = [held.task for held in state.index.of_service(key) if not held.task.stop]
     numbers = {task.service_revision for task in tasks}
     current = {number for number in numbers if _is_equivalent(state.snapshot, number, record)}
     if state.memory is None:  # only the leader has reports; assignments show what has not begun

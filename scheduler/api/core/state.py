@@ -206,7 +206,7 @@ class State:
         self, key: ServiceKey, *, with_ended: bool = False
     ) -> list[AssignedTask | SlotKey]:
         """Return the tasks of a service, and its slots that have none yet, by slot."""
-        held = self.index.service_logs(key)
+        held = self.index.of_service(key)
         slots: list[AssignedTask | SlotKey] = [
             assigned for assigned in held if with_ended or not self._no_longer_counts(assigned)
         ]
@@ -240,7 +240,7 @@ class State:
     def _slots_to_count(self, key: ServiceKey) -> Iterator[_SlotSummary]:
         """Yield what `tasks_of` would, without the cost of making its replies."""
         live = set()
-        for held in self.index.service_logs(key):
+        for held in self.index.of_service(key):
             if not held.task.stop:
                 live.add(held.task.slot.slot)
             if not self._no_longer_counts(held):
@@ -311,7 +311,7 @@ class State:
         if reason:
             return reason
         is_taken = any(
-            assigned.task.slot == slot for assigned in self.index.service_logs(slot.service_key)
+            assigned.task.slot == slot for assigned in self.index.of_service(slot.service_key)
         )
         if is_taken:
             return "waits for the previous container to stop"
@@ -455,7 +455,7 @@ class State:
         """Return whether all tasks of a service have exited permanently, and one has failed."""
         reports = [
             self._report(assigned)
-            for assigned in self.index.service_logs(key)
+            for assigned in self.index.of_service(key)
             if not assigned.task.stop
         ]
         ends = [

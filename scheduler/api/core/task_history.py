@@ -23,7 +23,7 @@ def task_history(state: State, key: ServiceKey) -> list[Task]:
     """Return earlier containers of current tasks, then replaced tasks; each newest first."""
     if state.memory is None:
         return []
-    assigned = state.index.service_logs(key)
+    assigned = state.index.of_service(key)
     attempts = [
         _earlier_container(state.task(held), report)
         for held in assigned

@@ -296,7 +296,7 @@ def _nodes_of(state: State, query: LogQuery) -> list[NodeId]:
         held.node_id
         for key in state.keys_of(query.project)
         if not query.services or is_named(key.service)
-        for held in state.index.service_logs(key)
+        for held in state.index.of_service(key)
         if not query.slots or held.task.slot.slot in query.slots
     }
     for slot, end in state.snapshot.job_verdicts.items():

@@ -373,7 +373,7 @@ class StreamHandlers:
             snapshot = state.snapshot
             if volume.is_emptied:
                 for key in services_using_volume(snapshot, volume.project, volume.name):
-                    if state.index.service_logs(key):
+                    if state.index.of_service(key):
                         raise volume_in_use_error(key)
             project = snapshot.projects.get(volume.project)
             known = project.spec.volumes if project and volume.is_emptied else ()
@@ -502,7 +502,7 @@ def _running_task_of_slot(state: State, target: TaskTarget) -> AssignedTask:
         held
         for key in state.keys_of(target.project)
         if key.service == target.service
-        for held in state.index.service_logs(key)
+        for held in state.index.of_service(key)
         if not target.slot or held.task.slot.slot == target.slot
     ]
     for held in tasks:

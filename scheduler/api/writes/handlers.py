@@ -167,7 +167,7 @@ class WriteHandlers:
         state = self._states.current()
         keys = state.keys_of(request.project) if request.project else []
         tasks = sum(
-            not assigned.task.stop for key in keys for assigned in state.index.service_logs(key)
+            not assigned.task.stop for key in keys for assigned in state.index.of_service(key)
         )
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
@@ -392,7 +392,7 @@ class WriteHandlers:
         if_revision = options.if_revision if options.HasField("if_revision") else None
 
         def in_use(key: ServiceKey) -> set[int]:
-            return {assigned.task.service_revision for assigned in state.index.service_logs(key)}
+            return {assigned.task.service_revision for assigned in state.index.of_service(key)}
 
         now_unix_s = self._environment.clock.unix_s()
         by = user_of(request.header.caller)

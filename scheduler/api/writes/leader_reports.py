@@ -39,7 +39,7 @@ async def with_leader_reports(calls: RpcMiddleware, state: State, request: Any) 
         return state
     project = project_of(request)
     keys = state.keys_of(project) if project else ()
-    if not 0 < sum(len(state.index.service_logs(key)) for key in keys) <= TASKS_MAX:
+    if not 0 < sum(len(state.index.of_service(key)) for key in keys) <= TASKS_MAX:
         return state
     query = cluster_pb2.ListTasksRequest(header=request.header, project=project)
     with contextlib.suppress(DrayError):

@@ -77,7 +77,7 @@ class TrafficRates:
         """Convert a request count to requests per second."""
         return count / self.passed_s if self.passed_s else 0.0
 
-    def service_logs(self, service: ServiceKey) -> float:
+    def of_service(self, service: ServiceKey) -> float:
         """Return the requests per second over all routes of a service."""
         counts = (tally.requests for (key, _), tally in self.routes.items() if key == service)
         return self.per_s(sum(counts))

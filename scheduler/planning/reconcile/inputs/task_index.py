@@ -59,7 +59,7 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
         """Number of tasks."""
         return sum(map(len, self._slots))
 
-    def service_logs(self, key: ServiceKey) -> list[AssignedTask]:
+    def of_service(self, key: ServiceKey) -> list[AssignedTask]:
         """Return the tasks of a service by slot; none if there is no such service."""
         slots = self._services.get(key, {})
         return [item for number in sorted(slots) for item in slots[number]]

@@ -43,6 +43,7 @@ async def test_proxies_keep_what_they_have_until_the_leader_knows_better() -> No
     assert not told
     known = SimpleNamespace(of_service=lambda _: [proxy])
     await clock.advance(1.0)
+    assert not running.done(), running.exception()
     running.cancel()
     await asyncio.wait({running})
     assert [each.chain for each in told[-1].certificates] == [b"shop.internal"]

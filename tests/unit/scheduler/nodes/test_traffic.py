@@ -44,7 +44,7 @@ def test_rates_are_of_the_last_minute_and_of_this_term() -> None:
     rates = traffic.rates(20.0)
     assert rates.passed_s == 20.0
     assert rates.routes == {(WEB, URL): RequestTally(30, 1, (30,))}
-    assert (rates.service_logs(WEB), rates.tasks) == (1.5, {task_id(1): 30})
+    assert (rates.of_service(WEB), rates.tasks) == (1.5, {task_id(1): 30})
     assert not traffic.rates(20.0 + 2 * RATE_WINDOW_S).routes
 
 

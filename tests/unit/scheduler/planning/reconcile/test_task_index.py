@@ -22,7 +22,7 @@ def tasks(numbers: Iterable[int]) -> list[TaskAssignment]:
 
 def shown(index: TaskIndex) -> dict[str, list[AssignedTask]]:
     """Return what an index holds."""
-    return {name: index.service_logs(a_key(name)) for name in SERVICES}
+    return {name: index.of_service(a_key(name)) for name in SERVICES}
 
 
 SHARES = st.dictionaries(st.integers(1, 4), st.frozensets(st.integers(1, 30), max_size=6))
@@ -63,7 +63,7 @@ def test_only_what_changed_is_looked_at() -> None:
     index.update(second, [node_id(2)])
     assert index.task(task_id(3)) is None
     assert index.task_count == 3
-    assert [held.task.task_id for held in kept.service_logs(a_key("web"))] == [
+    assert [held.task.task_id for held in kept.of_service(a_key("web"))] == [
         task_id(1),
         task_id(3),
     ]
