@@ -8,7 +8,7 @@ from dray.model import ContentKind, ProjectSpec, StoreRevision
 from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.writes.core.rules.contents import StoredContents
 from dray.scheduler.store.core.codec import decode_as
-from dray.scheduler.store.core.keys import Kind, content_key, prefix_of
+from dray.scheduler.store.core.keys import content_key
 from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.interface import Put, Txn
 
@@ -23,21 +23,26 @@ class Contents:
         self._environment = environment
 
     async def known(self, spec: ProjectSpec) -> StoredContents:
-        """Read a project's contents, and those of other projects that it declares `external`."""
+        """Read a project's contents, and the current ones of others that it declares `external`."""
         snapshot = self._environment.mirror.snapshot
         record = snapshot.projects.get(spec.name)
         keys = {
             (ref.kind, ref.key): content_key(spec.name, ref.kind, ref.key, ref.digest)
             for ref in (record.contents if record else ())
         }
-        external = {
-            *((ContentKind.CONFIG, config.name) for config in spec.configs if config.external),
-            *((ContentKind.SECRET, secret.name) for secret in spec.secrets if secret.external),
-        }
-        own_prefix = prefix_of(Kind.CONTENT, spec.name)
-        for key, ref in sorted(snapshot.contents.items()):
-            if (ref.kind, ref.name) in external and not key.startswith(own_prefix):
-                keys[ref.kind, f"name:{ref.name}"] = key
+        wanted = _list_external(spec)
+        has_copy = {(ref.kind, ref.name) for ref in (record.contents if record else ())}
+        for name, other in sorted(snapshot.projects.items()) if wanted else ():
+            borrowed = _list_external(other.spec)
+            for ref in other.contents if name != spec.name else ():
+                if (ref.kind, ref.name) not in wanted:
+                    continue
+                place = (ref.kind, f"name:{ref.name}")
+                key = content_key(name, ref.kind, ref.key, ref.digest)
+                if (ref.kind, ref.name) not in borrowed:
+                    keys[place] = key
+                elif (ref.kind, ref.name) not in has_copy:  # in case its owner has been removed
+                    keys.setdefault(place, key)
         contents = {name: await self._read(key) for name, key in keys.items()}
         return {place: content for place, content in contents.items() if content is not None}
 
@@ -68,3 +73,11 @@ class Contents:
     async def _read(self, key: str) -> ContentRecord | None:
         item = (await self._environment.store.get(key)).item
         return self._environment.sealer.open(decode_as(item, ContentRecord)) if item else None
+
+
+def _list_external(spec: ProjectSpec) -> set[tuple[ContentKind, str]]:
+    """Return the kinds and full names of a project's external configs and secrets."""
+    return {
+        *((ContentKind.CONFIG, config.name) for config in spec.configs if config.external),
+        *((ContentKind.SECRET, secret.name) for secret in spec.secrets if secret.external),
+    }

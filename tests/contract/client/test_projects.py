@@ -393,6 +393,19 @@ async def test_contents_replace_the_tasks_that_use_them(new_store: NewStore) -> 
         await client.apply_project(found)
 
 
+async def test_an_external_config_has_the_current_content_of_its_owner() -> None:
+    """Neither the owner's previous content, which is kept for a revert, nor another user's copy."""
+    used = (ConfigSpec("motd", "shop_motd", external=True),)
+    async with cluster() as made, made.client() as client:
+        for number in range(8):
+            owned = ConfigSpec("motd", "shop_motd", content=b"x" * (number + 1))
+            await client.apply_project(ProjectSpec("shop", configs=(owned,)))
+            for user in ("a", "z"):
+                await client.apply_project(ProjectSpec(user, configs=used))
+                (ref,) = made.first.mirror.snapshot.projects[user].contents
+                assert ref.size_bytes == number + 1, user
+
+
 async def test_an_external_config_is_the_template_that_it_was_made_as(new_store: NewStore) -> None:
     """Whoever uses it gets its placeholders filled in, as in Swarm."""
     made_here = ConfigSpec("motd", "shop_motd", content=b"{{.Task.Slot}}", template_driver="golang")
