@@ -28,7 +28,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     listing = actions.add_parser("ls", help="list volumes, and what uses them")
     listing.add_argument("-p", "--project-name", metavar="NAME", help="only those of this project")
-    listing.add_argument("-a", "--all", action="store_true", help="also anonymous volumes")
+    listing.add_argument(
+        "-a", "--all", action="store_true", help="also anonymous volumes that belong to no project"
+    )
     listing.add_argument("-s", "--size", action="store_true", help="also show their size")
     add_format(listing)
     copy = actions.add_parser(
