@@ -181,6 +181,23 @@ async def test_a_new_key_reaches_the_nodes_in_any_order() -> None:
             await late.stop()
 
 
+async def test_endpoints_outlast_a_restart_of_their_daemon() -> None:
+    """A peer that lost them for a moment would reset the connections to their containers."""
+    async with daemons("a", "b") as (a, b):
+        b.discovery.publish_service(WEB, web(1, 2))
+        await until(lambda: len(a.discovery.view().endpoints(WEB)) == 2)
+        await b.stop()
+        restarted = Daemon("b", life=2, port=b.port)
+        try:
+            restarted.discovery.join([HostPort("127.0.0.1", a.port)])
+            await until(lambda: a.discovery.view().member(node_id_of("b")).life == 2)
+            assert len(a.discovery.view().endpoints(WEB)) == 2
+            restarted.discovery.publish_service(WEB, web(2))
+            await until(lambda: len(a.discovery.view().endpoints(WEB)) == 1)
+        finally:
+            await restarted.stop()
+
+
 async def test_peers_are_found_again_without_seeds(tmp_path: Path) -> None:
     """A restarted node joins by the addresses that it saved, in a new life, and keeps its place."""
     path = tmp_path / "peers"
