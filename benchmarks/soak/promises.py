@@ -25,6 +25,7 @@ from benchmarks.soak.timeline import (
 EVENT_DELAY_S: Final = 2.0  # an engine logs a signal after it has sent it
 # A singleton's lease survives 7 s without its daemon, less a second to reconnect.
 GRANT_SURVIVES_S: Final = 6.0
+DETECTION_S: Final = 3.0  # until the leader can know that a node is lost
 REPAIR_S: Final = 45.0  # to detect a loss, pull the image, start, and pass a health check
 _JOBS: Final = ("migrate", "backup")
 
@@ -113,12 +114,22 @@ def check_stops(timeline: Timeline, run: Run) -> Iterator[Violation]:
         others = [other for other in timeline.serving(start.service, at) if other is not container]
         if start.service != PROXY and any(other.start.slot == start.slot for other in others):
             continue
-        if _was_requested(timeline, container, len(others)):
+        if _was_requested(timeline, container, len(others) + _count_just_lost(timeline, container)):
             continue
         if start.service == SINGLETON and _could_lose_grant(timeline, run, container):
             continue
         verb = "was stopped" if at == container.signalled else "exited"
         yield Violation("needless-stop", at, f"healthy {container} {verb} without a successor")
+
+
+def _count_just_lost(timeline: Timeline, container: Container) -> int:
+    """Count the other replicas that lost power too shortly before a stop for dray to know."""
+    at = container.stopped
+    return sum(
+        other.exited < min(at, other.signalled)
+        and bool(timeline.operations([Kind.POWER_CUT], other.exited, at, [other.start.host]))
+        for other in timeline.serving(container.start.service, at - DETECTION_S)
+    )
 
 
 def _was_requested(timeline: Timeline, container: Container, others_serving: int) -> bool:

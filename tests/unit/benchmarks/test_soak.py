@@ -123,6 +123,19 @@ ROLLOUT = [
 BAD_START = start(200, "web.1", "host3", release="bad-2", healthy=False)
 BLIP = Operation(Kind.BLIP, 195, 215, "host4")
 
+
+def scale_down_after_power_cut(at) -> list[Record]:
+    """Scale from 3 to 2 replicas at 200 s; one that should stay loses power before."""
+    return [
+        *start(150, "web.3", "host3"),
+        Operation(Kind.SCALE, 190, 205, scales_to=2),
+        Operation(Kind.POWER_CUT, at, 220, "host2"),
+        Exited(at, "web.2@10", at - 0.1),
+        *stop(200, "web.3@150"),
+        *start(205, "web.2", "host3"),
+    ]
+
+
 # Name: the records that are added, and the rule that they break.
 VIOLATIONS = {
     "a write is lost": ([Write(300, "db", 21)], "lost-write"),
@@ -146,6 +159,7 @@ VIOLATIONS = {
     "a request fails in a rolling update": ([*ROLLOUT, ERROR_PAGE], "failed-request"),
     "the successor starts after the stop": (replace(200, "web.1", gap_s=5), "needless-stop"),
     "the successor is not healthy yet": (replace(200, "web.1", gap_s=-0.5), "needless-stop"),
+    "scaling down ignores a known loss": (scale_down_after_power_cut(192), "needless-stop"),
     "a blip excuses no stop": (
         [Operation(Kind.BLIP, 197, 199, "host1"), *replace(200, "web.1", gap_s=5)],
         "needless-stop",
@@ -229,6 +243,7 @@ EXCUSED = {
         Operation(Kind.SCALE, 199, 205, scales_to=2),
         *stop(200, "web.3@150"),
     ],
+    "scaling down just after a power cut": scale_down_after_power_cut(199.7),
     "reports that lag by less than 10 s": [*CRASH, ps(208), explain(208, "web", 2)],
     "a failed migration that changes nothing": [up(1, "bad-2", may_fail=True, is_blocked=True)],
     "a failure during a fault": [BLIP, up(4)],
