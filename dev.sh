@@ -7,7 +7,7 @@ readonly BASE=(ca-certificates venv)
 readonly HOSTS=(docker etcd etcdctl ip nft iptables conntrack busybox docker-registry ps nsenter
   mmdebstrap debian-keyring)
 readonly MACHINES=(qemu-system-x86_64 tcc mke2fs ssh ip busybox mmdebstrap debian-keyring)
-readonly COMPILERS=(tcc musl) # a test asks names as programs of Alpine do
+readonly COMPILERS=(tcc musl gcc) # to resolve names as on Alpine, and to shift the soak test's clocks
 readonly PROXIES=(caddy pebble)
 
 help() {
@@ -61,6 +61,7 @@ has_tool() {
     busybox) command -v busybox >/dev/null && ! ldd "$(command -v busybox)" >/dev/null 2>&1 ;;
     debian-keyring) compgen -G '/usr/share/keyrings/debian-archive-keyring.*' >/dev/null ;;
     musl) compgen -G '/usr/lib/*-linux-musl/libc.a' >/dev/null ;;
+    gcc) command -v gcc >/dev/null && [ -e /usr/include/dlfcn.h ] ;;
     *) command -v "$1" >/dev/null ;;
   esac
 }
@@ -82,6 +83,7 @@ packages_of() {
     ssh) echo openssh-client ;;
     debian-keyring) echo debian-archive-keyring ;;
     musl) echo musl-dev ;;
+    gcc) printf '%s\n' gcc libc6-dev ;;
     *) echo "$1" ;;
   esac
 }

@@ -3,8 +3,9 @@
 `python -m tests.layers [--fast] [--layer NAME]... [-- PYTEST ARGUMENTS]`
 
 They run two at a time: the upper ones mostly wait, and their hosts have networks and engines of
-their own. What a layer starts and does not end is ended here and fails the run. A layer that runs
-no test fails, and so does a skipped test that `[tool.dray.skips]` of pyproject.toml does not list.
+their own. The soak test runs last and alone. What a layer starts and does not end is ended here and
+fails the run. A layer that runs no test fails, and so does a skipped test that `[tool.dray.skips]`
+of pyproject.toml does not list.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ BIN: Final = Path(sys.executable).parent
 AT_ONCE: Final = 2
 NOTE: Final = "note: "  # how a line begins that is shown although all is well
 MAKE_RELEASES: Final = "import sys; from tests.lab import releases; sys.exit(releases.main())"
+SOAK_ARGUMENTS: Final = ("--seed", "9", "--minutes", "2", "--logs", ".dev/soak")
 SOURCES: Final = ("dray", "proto")  # dray has links to the programs
 SCRIPTS: Final = (
     *("dev.sh", ".ci/run", ".ci/fresh"),
@@ -55,6 +57,7 @@ class Layer:
         is_static: Whether `--static` runs it.
         is_fast: Whether `--fast` runs it.
         needs_root: Whether it makes namespaces and engines.
+        runs_alone: Whether it waits until all others have ended, because it needs the whole CPU.
     """
 
     name: str
@@ -64,6 +67,7 @@ class Layer:
     is_static: bool = False
     is_fast: bool = False
     needs_root: bool = False
+    runs_alone: bool = False
 
 
 @dataclass(slots=True)
@@ -137,6 +141,13 @@ LAYERS: Final = (
     _tests("compatibility", 900, root=True),
     _tests("integration", 2700, root=True),
     _tests("e2e", 2700, root=True),
+    Layer(
+        "soak",
+        lambda: [PYTHON, "-m", "benchmarks.soak", *SOAK_ARGUMENTS],
+        limit_s=1200,
+        needs_root=True,
+        runs_alone=True,
+    ),
 )
 
 
@@ -285,7 +296,8 @@ def run_layers(run: Run, layers: list[Layer]) -> Iterator[Outcome]:
     """Yield the outcome of every layer, in order, each as soon as it and those before it ended."""
     with ThreadPoolExecutor(AT_ONCE) as pool:
         try:
-            yield from pool.map(run.layer, layers)
+            yield from pool.map(run.layer, [layer for layer in layers if not layer.runs_alone])
+            yield from (run.layer(layer) for layer in layers if layer.runs_alone)
         except BaseException:
             run.stop()  # or the pool would wait for what still runs
             raise

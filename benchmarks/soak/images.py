@@ -28,17 +28,18 @@ _PACKAGES: Final = (
     *("python3-psycopg2", "python3-redis", "redis-server", "tzdata"),
 )
 _POSTGRES: Final = "usr/lib/postgresql/15"
-# Tool on this machine: its Debian package.
+# Tool on this machine: its Debian packages.
 _TOOLS: Final = {
-    "docker-registry": "docker-registry",
-    "gcc": "gcc",
-    "mmdebstrap": "mmdebstrap",
+    "docker-registry": ["docker-registry"],
+    "gcc": ["gcc", "libc6-dev"],
+    "mmdebstrap": ["mmdebstrap"],
 }
 
 
 def install_tools() -> None:
     """Install the packages that a run needs beyond those of the lab."""
-    missing = [name for tool, name in _TOOLS.items() if not shutil.which(tool, path=program_path())]
+    tools = [tool for tool in _TOOLS if not shutil.which(tool, path=program_path())]
+    missing = [package for tool in tools for package in _TOOLS[tool]]
     if missing:
         debian.run_here(["apt-get", "install", "--yes", "--no-install-recommends", *missing])
 
