@@ -18,7 +18,7 @@ from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.refusals import node_refusals
 from dray.scheduler.planning.placement import PlacementResult, Unplaced, plan_moves
-from dray.scheduler.planning.rebalance import MOVE_GOALS, unmovable_services
+from dray.scheduler.planning.rebalance import MOVE_GOALS, snapshot_after_moves, unmovable_services
 from dray.scheduler.planning.reconcile import (
     Action,
     CreateTask,
@@ -94,6 +94,7 @@ class Previews:
     def _moves(
         self, memory: LeaderState, snapshot: Snapshot, goal: RebalanceGoal, moves_max: int
     ) -> PlanRebalanceResponse:
+        snapshot = snapshot_after_moves(snapshot)
         view = self._fleet.view(snapshot, memory.observed)
         stays = unmovable_services(
             snapshot, memory.observed, lambda mode: mode is not RebalanceMode.OFF

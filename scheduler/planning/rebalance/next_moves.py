@@ -24,7 +24,13 @@ from dray.scheduler.store.core.records import MovesRun, RebalancingRecord, TaskM
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RebalanceGoal
 
-__all__ = ["CONCURRENT_MOVES_MAX", "MOVE_GOALS", "add_next_moves", "tasks_of"]
+__all__ = [
+    "CONCURRENT_MOVES_MAX",
+    "MOVE_GOALS",
+    "add_next_moves",
+    "snapshot_after_moves",
+    "tasks_of",
+]
 
 CONCURRENT_MOVES_MAX: Final = 8
 """The maximum number of moves in progress."""
@@ -58,7 +64,7 @@ def add_next_moves(
     stays = unmovable_services(snapshot, situation.observed, _may_move(snapshot, run)) | set(
         run.left_alone
     )
-    view = fleet.view(_snapshot_after_moves(snapshot, run.moves), situation.observed)
+    view = fleet.view(snapshot_after_moves(snapshot, run.moves), situation.observed)
     is_even = run.goal is RebalanceGoal.EVEN
     budget_moves = min(run.moves_left, PLANNED_MOVES_MAX) if is_even else run.moves_left
     planned: Sequence[Move] = plan_moves(view, budget_moves, MOVE_GOALS[run.goal], stays).moves
@@ -115,10 +121,13 @@ def _start_move(
 ) -> TaskMove | None:
     """Return the move of one task; None: its service has no budget for it now.
 
-    Nothing goes to a node that others are leaving: their room is free only later.
+    Nothing goes to a node that others are leaving: their capacity is free only later.
     """
     slots = _slots(situation, move.service)
     if not slots or any(other.from_node == move.to_node for other in under_way):
+        return None
+    target = situation.snapshot.assignments.get(move.to_node)
+    if target is not None and any(task.stop for task in target.tasks):
         return None
     busy = disturbed | {other.slot for other in under_way if other.slot.service_key == move.service}
     budget = situation.snapshot.services[move.service].spec.dray.unavailable_max
@@ -131,9 +140,13 @@ def _start_move(
     return None
 
 
-def _snapshot_after_moves(snapshot: Snapshot, moves: Sequence[TaskMove]) -> Snapshot:
-    """Return the store as it will be when these moves are done."""
+def snapshot_after_moves(snapshot: Snapshot, moves: Sequence[TaskMove] = ()) -> Snapshot:
+    """Return the store as it will be when these moves are done and stopping tasks have exited."""
     assignments = dict(snapshot.assignments)
+    for node_id, assignment in snapshot.assignments.items():
+        remaining = tuple(task for task in assignment.tasks if not task.stop)
+        if len(remaining) < len(assignment.tasks):  # an unchanged one keeps its cached columns
+            assignments[node_id] = replace(assignment, tasks=remaining)
     for move in moves:
         source = assignments.get(move.from_node)
         tasks = () if source is None else source.tasks

@@ -25,6 +25,7 @@ from dray.scheduler.planning.rebalance.next_moves import (
     MOVE_GOALS,
     PLANNED_MOVES_MAX,
     add_next_moves,
+    snapshot_after_moves,
     tasks_of,
 )
 from dray.scheduler.planning.rebalance.triggers import (
@@ -143,7 +144,7 @@ def _start_automatic_run(
     stays = unmovable_services(
         snapshot, situation.observed, lambda mode: mode is not RebalanceMode.OFF
     )
-    view = fleet.view(snapshot, situation.observed)
+    view = fleet.view(snapshot_after_moves(snapshot), situation.observed)
     count = len(plan_moves(view, PLANNED_MOVES_MAX, MOVE_GOALS[settings.goal], stays).moves)
     if not count:
         return RebalancingStep(record)

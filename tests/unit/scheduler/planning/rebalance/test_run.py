@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
@@ -21,7 +22,9 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import RequestId, TaskId
+from dray.scheduler.planning.placement import plan_moves
 from dray.scheduler.planning.rebalance import (
+    MOVE_GOALS,
     RebalancingStep,
     advance_rebalancing,
     is_due,
@@ -273,3 +276,55 @@ def test_who_stays() -> None:
     observed = Observed({node_id(1): node})
     found = unmovable_services(snapshot, observed, lambda mode: mode is not RebalanceMode.OFF)
     assert {key.service for key in found} == {"edge", "web", "cache", "slow", "still", "db"}
+
+
+def a_crowded_cluster(rng: random.Random, goal: RebalanceGoal) -> Snapshot:
+    """Return small services on the first two nodes, or to compact on all three."""
+    nodes = (1, 2) if goal is RebalanceGoal.EVEN else (1, 2, 3)
+    specs = [a_service(f"s{number}", replicas=rng.choice((1, 1, 2, 3))) for number in range(8)]
+    slots = [a_slot(slot + 1, spec.name) for spec in specs for slot in range(spec.mode.replicas)]
+    tasks = {node: [] for node in nodes}
+    for number, slot in enumerate(slots):
+        tasks[rng.choice(nodes)].append(a_task(number, slot))
+    snapshot = a_snapshot(map(a_record, specs), tasks, nodes=[a_node(3)] if len(nodes) < 3 else [])
+    order = RebalancingRecord(order=replace(ORDER, goal=goal))
+    return replace(snapshot, rebalancing=order, moves=MovesRecord(node_ids=OLD))
+
+
+def finish_run(snapshot: Snapshot) -> list[TaskMove]:
+    """Return all moves of a run in which each old task takes three steps to stop."""
+    made, stopped_at = [], {}
+    for now in range(100):
+        record = step(a_situation(snapshot, now_s=NOW_S + now)).record
+        if record.run.ended_unix_s:
+            return made
+        snapshot = replace(snapshot, moves=record)
+        for move in record.run.moves:
+            made.append(move)
+            stopped_at[move.task_id] = now
+            target = next(number for number in (1, 2, 3) if node_id(number) == move.to_node)
+            snapshot = with_tasks(snapshot, target, [a_task(100 + len(made), move.slot)], record)
+        assignments = {
+            node: replace(
+                assignment,
+                tasks=tuple(
+                    replace(task, stop=task.task_id in stopped_at)
+                    for task in assignment.tasks
+                    if now < stopped_at.get(task.task_id, now) + 3
+                ),
+            )
+            for node, assignment in snapshot.assignments.items()
+        }
+        snapshot = replace(snapshot, assignments=assignments)
+    raise AssertionError("the run does not end")
+
+
+@pytest.mark.parametrize("goal", [RebalanceGoal.EVEN, RebalanceGoal.COMPACT])
+def test_a_run_makes_the_moves_of_its_preview_while_old_tasks_stop_slowly(goal) -> None:
+    """A task that is stopping no longer counts as load, or more would leave its node and return."""
+    for seed in range(8):
+        snapshot = a_crowded_cluster(random.Random(seed), goal)
+        view = NodeColumns().view(snapshot, a_situation(snapshot).observed)
+        preview = plan_moves(view, ORDER.moves_max, MOVE_GOALS[goal]).moves
+        made = finish_run(snapshot)
+        assert len(made) == len({move.slot for move in made}) == len(preview), seed
