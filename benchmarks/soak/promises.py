@@ -25,7 +25,8 @@ from benchmarks.soak.timeline import (
 EVENT_DELAY_S: Final = 2.0  # an engine logs a signal after it has sent it
 # A singleton's lease survives 7 s without its daemon, less a second to reconnect.
 GRANT_SURVIVES_S: Final = 6.0
-DETECTION_S: Final = 3.0  # until the leader can know that a node is lost
+# From the start of a stop to its signal: withdrawing the endpoint, and 10 s to drain connections.
+DRAIN_S: Final = 13.0
 REPAIR_S: Final = 45.0  # to detect a loss, pull the image, start, and pass a health check
 _JOBS: Final = ("migrate", "backup")
 
@@ -112,9 +113,10 @@ def check_stops(timeline: Timeline, run: Run) -> Iterator[Violation]:
         if timeline.operations([Kind.POWER_CUT], at, at, [start.host]) and at == container.exited:
             continue
         others = [other for other in timeline.serving(start.service, at) if other is not container]
+        others += _lost_during_stop(timeline, container, victims)
         if start.service != PROXY and any(other.start.slot == start.slot for other in others):
             continue
-        if _was_requested(timeline, container, len(others) + _count_just_lost(timeline, container)):
+        if _was_requested(timeline, container, len(others)):
             continue
         if start.service == SINGLETON and _could_lose_grant(timeline, run, container):
             continue
@@ -122,14 +124,23 @@ def check_stops(timeline: Timeline, run: Run) -> Iterator[Violation]:
         yield Violation("needless-stop", at, f"healthy {container} {verb} without a successor")
 
 
-def _count_just_lost(timeline: Timeline, container: Container) -> int:
-    """Count the other replicas that lost power too shortly before a stop for dray to know."""
+def _lost_during_stop(
+    timeline: Timeline, container: Container, victims: set[str]
+) -> list[Container]:
+    """Return the serving replicas that a fault killed after a container's stop may have begun."""
     at = container.stopped
-    return sum(
-        other.exited < min(at, other.signalled)
-        and bool(timeline.operations([Kind.POWER_CUT], other.exited, at, [other.start.host]))
-        for other in timeline.serving(container.start.service, at - DETECTION_S)
-    )
+    hangs = timeline.operations([Kind.HANG_ENGINE], at - DRAIN_S, at, [container.start.host])
+    since = min([at, *(hang.start for hang in hangs)]) - DRAIN_S
+    return [
+        other
+        for other in timeline.containers_of(container.start.service)
+        if since <= other.exited < min(at, other.signalled)
+        and other.serves(other.exited)
+        and (
+            other.start.container in victims
+            or timeline.operations([Kind.POWER_CUT], other.exited, other.exited, [other.start.host])
+        )
+    ]
 
 
 def _was_requested(timeline: Timeline, container: Container, others_serving: int) -> bool:

@@ -128,11 +128,21 @@ def scale_down_after_power_cut(at) -> list[Record]:
     """Scale from 3 to 2 replicas at 200 s; one that should stay loses power before."""
     return [
         *start(150, "web.3", "host3"),
-        Operation(Kind.SCALE, 190, 205, scales_to=2),
+        Operation(Kind.SCALE, 175, 205, scales_to=2),
         Operation(Kind.POWER_CUT, at, 220, "host2"),
         Exited(at, "web.2@10", at - 0.1),
         *stop(200, "web.3@150"),
         *start(205, "web.2", "host3"),
+    ]
+
+
+def lose_successor(at, *, healthy=True) -> list[Record]:
+    """Signal web.1 at 200 s; its successor loses power before."""
+    return [
+        *start(170, "web.1", "host3", healthy=healthy),
+        Operation(Kind.POWER_CUT, at, 220, "host3"),
+        Exited(at, "web.1@170", at - 0.1),
+        *replace(200, "web.1", gap_s=3),
     ]
 
 
@@ -159,7 +169,9 @@ VIOLATIONS = {
     "a request fails in a rolling update": ([*ROLLOUT, ERROR_PAGE], "failed-request"),
     "the successor starts after the stop": (replace(200, "web.1", gap_s=5), "needless-stop"),
     "the successor is not healthy yet": (replace(200, "web.1", gap_s=-0.5), "needless-stop"),
-    "scaling down ignores a known loss": (scale_down_after_power_cut(192), "needless-stop"),
+    "scaling down ignores a known loss": (scale_down_after_power_cut(180), "needless-stop"),
+    "the successor was lost before the stop began": (lose_successor(180), "needless-stop"),
+    "the lost successor never served": (lose_successor(195, healthy=False), "needless-stop"),
     "a blip excuses no stop": (
         [Operation(Kind.BLIP, 197, 199, "host1"), *replace(200, "web.1", gap_s=5)],
         "needless-stop",
@@ -244,6 +256,11 @@ EXCUSED = {
         *stop(200, "web.3@150"),
     ],
     "scaling down just after a power cut": scale_down_after_power_cut(199.7),
+    "a successor is lost while connections drain": lose_successor(195),
+    "a successor is lost while a hung engine delays the signal": [
+        *lose_successor(180),
+        Operation(Kind.HANG_ENGINE, 179, 199.8, "host1"),
+    ],
     "reports that lag by less than 10 s": [*CRASH, ps(208), explain(208, "web", 2)],
     "a failed migration that changes nothing": [up(1, "bad-2", may_fail=True, is_blocked=True)],
     "a failure during a fault": [BLIP, up(4)],
