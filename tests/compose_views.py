@@ -7,13 +7,10 @@ from dataclasses import dataclass, field
 
 from dray.compose.project import Projected, to_project
 from dray.compose.project.reader import Path
-from dray.compose.treatment.lookup import Executor
 from dray.compose.types import Position
 from dray.model import ServiceSpec
 
-__all__ = ["ALL", "View", "a_config", "project_of", "service_of"]
-
-ALL = frozenset(Executor)
+__all__ = ["View", "a_config", "project_of", "service_of"]
 
 
 class _AnyContent(dict[Path, bytes]):
@@ -46,18 +43,17 @@ def a_config(service: Mapping[str, object], **top: object) -> dict[str, object]:
 def project_of(
     config: Mapping[str, object],
     *,
-    available: frozenset[Executor] = ALL,
     allow_ignored: bool = False,
     contents: Mapping[Path, bytes] | None = None,
     environments: Mapping[str, Mapping[str, str | None]] | None = None,
 ) -> Projected:
-    """Convert a canonical project; by default as if every executor were there."""
+    """Convert a canonical project."""
     view = View(
         config,
         _AnyContent() if contents is None else contents,
         environments or {},
     )
-    return to_project(view, available=available, allow_ignored=allow_ignored)
+    return to_project(view, allow_ignored=allow_ignored)
 
 
 def service_of(service: Mapping[str, object], **top: object) -> ServiceSpec:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from dray.compose.changes.diff import compose_path_of
 from dray.compose.changes.effects import Consequence, row_of
 from dray.compose.changes.effects import Row as Effect
-from dray.compose.treatment.lookup import AVAILABLE, ROWS, VALUE_ROWS, KeySupport, Treatment
+from dray.compose.treatment.lookup import ROWS, VALUE_ROWS, KeySupport, Treatment
 from dray.model import ProjectSpec
 from tests.manual.markdown import table
 
@@ -63,9 +63,6 @@ def treatment(row: KeySupport) -> tuple[str, str]:
         return "no effect", row.reason
     if row.treatment is Treatment.REFUSED:
         return "refused", f"{row.reason}; {row.instead}"
-    missing = [each for each in row.executors if each not in AVAILABLE]
-    if missing:
-        return "refused", f"not built yet: {missing[0].value.partition(': ')[2]}"
     return "works", row.reason
 
 

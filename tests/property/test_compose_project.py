@@ -7,8 +7,8 @@ from typing import Any, Final
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from dray.compose.treatment.lookup import AVAILABLE, ROWS
-from tests.compose_views import ALL, a_config, project_of
+from dray.compose.treatment.lookup import ROWS
+from tests.compose_views import a_config, project_of
 
 _TEXT: Final = st.text("abcz09._-", min_size=1, max_size=8)
 _MAP: Final = st.dictionaries(_TEXT, _TEXT, max_size=3)
@@ -108,10 +108,9 @@ def test_the_order_of_keys_does_not_matter(
 ) -> None:
     """The same config, in any order of keys, gives the same project and the same findings."""
     config = a_config(service, **top)
-    for available in (ALL, AVAILABLE):
-        first = project_of(config, available=available)
-        assert project_of(config, available=available) == first
-        assert project_of(_shuffled(config, data.draw), available=available) == first
+    first = project_of(config)
+    assert project_of(config) == first
+    assert project_of(_shuffled(config, data.draw)) == first
 
 
 @given(SERVICES, TOP)
@@ -139,8 +138,8 @@ def test_an_unknown_key_is_always_refused(service: dict[str, Any], data: st.Data
 def test_without_refused_keys_nothing_is_refused(service: dict[str, Any]) -> None:
     """What --allow-ignored leaves out is what was refused, and no more."""
     config = a_config(service)
-    strict = project_of(config, available=AVAILABLE)
-    lenient = project_of(config, available=AVAILABLE, allow_ignored=True)
+    strict = project_of(config)
+    lenient = project_of(config, allow_ignored=True)
     assert lenient.refusals == ()
     left_out = {each.path for each in lenient.ignored}
     assert {each.path for each in strict.refusals} <= left_out

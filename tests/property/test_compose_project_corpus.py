@@ -10,8 +10,7 @@ import pytest
 import yaml
 
 from dray.compose.schema.json_schema import compose_schema
-from dray.compose.treatment.lookup import AVAILABLE
-from tests.compose_views import ALL, project_of
+from tests.compose_views import project_of
 from tests.json_schema import violations
 
 CORPUS: Final = Path(__file__).parents[2].parent / "shared" / "compose"
@@ -33,18 +32,17 @@ def _expected() -> list[Path]:
 
 @NEEDS_CORPUS
 def test_every_normalised_project_converts_with_every_key_accounted_for() -> None:
-    """No key of a real project is unknown, and none is left unread, whatever is available."""
+    """No key of a real project is unknown, and none is left unread."""
     paths = _expected()
     assert len(paths) > 200
     for path in paths:
         config: dict[str, Any] = json.loads(path.read_text())
-        for available in (ALL, AVAILABLE):
-            result = project_of(config, available=available)
-            assert result.problems == (), path
-            lost = [each for each in result.refusals if "does not know this key" in each.message]
-            assert lost == [], path
+        result = project_of(config)
+        assert result.problems == (), path
+        lost = [each for each in result.refusals if "does not know this key" in each.message]
+        assert lost == [], path
         assert config["services"].keys() <= {each.name for each in result.project.services}, path
-        lenient = project_of(config, available=AVAILABLE, allow_ignored=True)
+        lenient = project_of(config, allow_ignored=True)
         assert lenient.refusals == (), path
 
 

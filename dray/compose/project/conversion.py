@@ -21,15 +21,7 @@ from dray.compose.project.rewrites.job_volumes import with_job_volumes
 from dray.compose.project.rewrites.pre_start import with_pre_start_jobs
 from dray.compose.project.rewrites.replica_volumes import with_per_replica_volumes
 from dray.compose.project.service import find_awaited_jobs, service_spec
-from dray.compose.treatment.lookup import (
-    AVAILABLE,
-    Executor,
-    Finding,
-    Treatment,
-    find_unapplied_keys,
-    row_of,
-    unknown,
-)
+from dray.compose.treatment.lookup import Finding, Treatment, find_unapplied_keys, row_of, unknown
 from dray.compose.types import Build, Position, Problem
 from dray.errors import DrayError
 from dray.model import MountKind, ProjectSpec, ServiceSpec, UpdateOrder
@@ -67,7 +59,6 @@ class _Rewritten:
 def to_project(
     canonical: CanonicalView,
     *,
-    available: frozenset[Executor] = AVAILABLE,
     allow_ignored: bool = False,
     awaited: frozenset[str] = frozenset(),
     is_stack: bool = False,
@@ -78,7 +69,6 @@ def to_project(
 
     Args:
         canonical: The normalised project.
-        available: The executors that there are.
         allow_ignored: Drop unsupported keys, as if the file did not have them, and list them as
             ignored.
         awaited: Services whose completion is a dependency of services that no active profile
@@ -90,7 +80,7 @@ def to_project(
     # Unknown keys below x-dray get better messages from its own reader.
     all_findings = [
         finding
-        for finding in find_unapplied_keys(canonical.config, available)
+        for finding in find_unapplied_keys(canonical.config)
         if not (finding.is_unknown and xdray.KEY in finding.path)
     ]
     refused = [finding for finding in all_findings if finding.is_refused]

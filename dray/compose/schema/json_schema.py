@@ -22,7 +22,7 @@ from dray.compose.schema.xdray_keys import (
     KeySpec,
     Kind,
 )
-from dray.compose.treatment.lookup import AVAILABLE, Executor, KeySupport, Treatment, row_of
+from dray.compose.treatment.lookup import KeySupport, Treatment, row_of
 
 __all__ = ["DIALECT", "Schema", "compose_schema", "remark"]
 
@@ -42,42 +42,29 @@ _EXTENSIONS: Final[Schema] = {"^x-": True}
 _VARIABLE: Final[Schema] = {"type": "string", "pattern": "\\$"}
 
 
-def compose_schema(available: frozenset[Executor] = AVAILABLE) -> Schema:
-    """Return the schema of a Compose file as dray takes it.
-
-    Args:
-        available: The executors that there are; what others carry out is marked.
-    """
-    maker = _SchemaBuilder(available)
+def compose_schema() -> Schema:
+    """Return the schema of a Compose file as dray takes it."""
     return {
         "$schema": DIALECT,
         "$id": f"urn:dray:compose:{VERSION}",
         "title": "Compose file for dray",
-        **maker.of(COMPOSE, ()),
+        **_SchemaBuilder().of(COMPOSE, ()),
     }
 
 
-def remark(row: KeySupport, available: frozenset[Executor] = AVAILABLE) -> str:
+def remark(row: KeySupport) -> str:
     """Describe a key's support status in a sentence."""
     if row.treatment is Treatment.MEANINGLESS:
         return f"Has no effect: {row.reason}."
     if row.treatment is Treatment.REFUSED:
         return f"Refused: {row.reason}; {row.instead}."
-    missing = [executor.name for executor in row.executors if executor not in available]
-    text = row.reason if row.reason.endswith(".") else f"{row.reason}." if row.reason else ""
-    text = text[:1].upper() + text[1:]
-    if missing:
-        return f"{text} Refused until there is: {', '.join(missing)}.".strip()
-    return (
-        f"{text} Carried out by: {', '.join(executor.name for executor in row.executors)}.".strip()
-    )
+    if not row.reason:
+        return "Supported."
+    return f"{row.reason[0].upper()}{row.reason[1:].removesuffix('.')}."
 
 
 class _SchemaBuilder:
     """Builds schemas from key definitions, with each key's support status as description."""
-
-    def __init__(self, available: frozenset[Executor]) -> None:
-        self.available = available
 
     def of(self, kind: KeyKind, path: Path) -> Schema:
         """Return the schema of what may stand at a path of a file."""
@@ -124,7 +111,7 @@ class _SchemaBuilder:
         row = row_of(path)
         if row is None:
             return schema
-        return {"description": remark(row, self.available), **schema}
+        return {"description": remark(row), **schema}
 
     def extension(self, path: Path) -> Schema:
         """Return `x-dray` where a file can have it: at the top and in services."""

@@ -10,8 +10,6 @@ import enum
 from dataclasses import dataclass
 from typing import Final
 
-from dray.compose.treatment.kinds import Executor
-
 __all__ = [
     "AFFINITY_KEYS",
     "AUTOSCALE_KEYS",
@@ -63,7 +61,6 @@ class KeySpec:
         name: The key.
         kind: Its value type.
         means: A one-sentence description.
-        executor: The component that implements it; None: that of its parent key.
         low: Least number (WHOLE, NUMBER, WHOLES).
         high: Greatest number.
         choices: What may be written (CHOICE).
@@ -74,7 +71,6 @@ class KeySpec:
     name: str
     kind: Kind
     means: str
-    executor: Executor | None = None
     low: float = 0
     high: float = 0
     choices: tuple[str, ...] = ()
@@ -277,29 +273,25 @@ SERVICE_KEYS: Final = (
         "schedule",
         Kind.TEXT_OR_MAPPING,
         "When a job runs: cron fields, or a mapping with a time zone.",
-        Executor.CRON,
         words=SCHEDULE_KEYS,
     ),
-    KeySpec("singleton", Kind.FLAG, "At most one copy at any time.", Executor.SINGLETON),
+    KeySpec("singleton", Kind.FLAG, "At most one copy at any time."),
     KeySpec(
         "affinity",
         Kind.RULES,
         "Run on the same node as these, or near them.",
-        Executor.PLACEMENT_AFFINITY,
         words=AFFINITY_KEYS,
     ),
     KeySpec(
         "anti_affinity",
         Kind.RULES,
         "Do not run on the same node as these, or near them.",
-        Executor.PLACEMENT_AFFINITY,
         words=AFFINITY_KEYS,
     ),
     KeySpec(
         "priority",
         Kind.WHOLE,
         "Importance, for preempt and for the order in which tasks get a node; 0 by default.",
-        Executor.PLACEMENT_PRIORITY,
         low=-PRIORITY_MAX,
         high=PRIORITY_MAX,
     ),
@@ -307,21 +299,18 @@ SERVICE_KEYS: Final = (
         "preempt",
         Kind.FLAG,
         "Stop tasks of lower priority when there is no room.",
-        Executor.PLACEMENT_PRIORITY,
     ),
     KeySpec(
         "policy",
         Kind.CHOICE,
         "Fill nodes one after another, or spread over all. By default nodes are filled, "
         "with few replicas of a service on each.",
-        Executor.PLACEMENT,
         choices=("binpack", "spread"),
     ),
     KeySpec(
         "tolerations",
         Kind.RULES,
         'Taints of nodes that the service accepts: "key", "key=value", or mappings.',
-        Executor.PLACEMENT,
         words=TOLERATION_KEYS,
     ),
     KeySpec(
@@ -329,21 +318,18 @@ SERVICE_KEYS: Final = (
         Kind.CHOICE,
         "When the node with its volume is lost: wait for it, or accept the loss and "
         "start with an empty one.",
-        Executor.VOLUMES,
         choices=("wait", "accept"),
     ),
     KeySpec(
         "session_affinity",
         Kind.CHOICE,
         "client_ip: all connections of a client go to the same replica.",
-        Executor.ROUTING,
         choices=("none", "client_ip"),
     ),
     KeySpec(
         "unavailable_max",
         Kind.WHOLE,
         "Disruption budget: replicas that may be down or moving during a drain; all by default.",
-        Executor.DISRUPTION,
         low=0,
         high=1_000_000,
     ),
@@ -352,44 +338,36 @@ SERVICE_KEYS: Final = (
         Kind.TEXT,
         "How long a node must be down before the service's tasks there are replaced: 30s; at "
         "most 24h. The cluster's delay by default.",
-        Executor.DISRUPTION,
     ),
     KeySpec(
         "rebalance",
         Kind.CHOICE,
         "Whether its tasks may move to balance the nodes: never, on request, or "
         "automatically. The cluster's setting by default.",
-        Executor.DISRUPTION,
         choices=("off", "suggest", "on"),
     ),
     KeySpec(
         "autoscale",
         Kind.MAPPING,
         "Automatic scaling: limits and targets; the target that needs the most replicas wins.",
-        Executor.AUTOSCALE,
         words=AUTOSCALE_KEYS,
     ),
     KeySpec(
         "canary",
         Kind.MAPPING,
         "Updates move the traffic to the new revision step by step, and back if it fails.",
-        Executor.ROLLOUT,
         words=CANARY_KEYS,
     ),
     KeySpec(
         "blue_green",
         Kind.FLAG,
         "Updates start all new replicas next to the old ones; `dray promote` switches the traffic.",
-        Executor.ROLLOUT,
     ),
-    KeySpec(
-        "disk", Kind.SIZE, "Disk space to reserve in Docker's data folder.", Executor.PLACEMENT
-    ),
+    KeySpec("disk", Kind.SIZE, "Disk space to reserve in Docker's data folder."),
     KeySpec(
         "gpu",
         Kind.MAPPING,
         "GPUs: which, how many, or which share of one.",
-        Executor.GPU_CHOICE,
         words=GPU_KEYS,
     ),
     KeySpec(
@@ -397,14 +375,12 @@ SERVICE_KEYS: Final = (
         Kind.CHOICE,
         "What a service that mounts Docker's socket gets: the API of the whole cluster "
         "(default), or only its node's engine.",
-        Executor.VOLUMES,
         choices=("cluster", "engine"),
     ),
     KeySpec(
         "ingress",
         Kind.RULES,
         'Host names of the service: "shop.example.com:8000/https", or mappings.',
-        Executor.INGRESS,
         words=INGRESS_KEYS,
     ),
 )
@@ -414,7 +390,6 @@ PROJECT_KEYS: Final = (
         "version",
         Kind.WHOLE,
         "Version of these keys.",
-        Executor.LOADER,
         low=VERSION,
         high=VERSION,
     ),
@@ -422,14 +397,12 @@ PROJECT_KEYS: Final = (
         "policy",
         Kind.CHOICE,
         "Default policy of the services.",
-        Executor.PLACEMENT,
         choices=("binpack", "spread"),
     ),
     KeySpec(
         "gang",
         Kind.FLAG,
         "Start all tasks of the project or none.",
-        Executor.PLACEMENT_GANG,
     ),
-    KeySpec("labels", Kind.LABELS, "Labels of the project.", Executor.STORE),
+    KeySpec("labels", Kind.LABELS, "Labels of the project."),
 )

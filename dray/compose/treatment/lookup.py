@@ -11,22 +11,12 @@ from difflib import get_close_matches
 from typing import Final
 
 from dray.compose.project.reader import Path, Step
-from dray.compose.treatment.kinds import (
-    AVAILABLE,
-    DEFAULT_NAME,
-    Executor,
-    KeySupport,
-    Treatment,
-    ValueSupport,
-)
+from dray.compose.treatment.kinds import KeySupport, Treatment, ValueSupport
 from dray.compose.treatment.table import ROWS, VALUE_ROWS
 
 __all__ = [
-    "AVAILABLE",
-    "DEFAULT_NAME",
     "ROWS",
     "VALUE_ROWS",
-    "Executor",
     "Finding",
     "KeySupport",
     "Treatment",
@@ -88,12 +78,10 @@ class Finding:
     Attributes:
         path: Which.
         row: Its treatment.
-        missing: Executors that are not available, in the table's order (HONOURED).
     """
 
     path: Path
     row: KeySupport
-    missing: tuple[Executor, ...] = ()
 
     @property
     def is_refused(self) -> bool:
@@ -108,8 +96,6 @@ class Finding:
     @property
     def message(self) -> str:
         """What is wrong with the key, or why it has no effect."""
-        if self.missing:
-            return f"is not supported yet: it needs {self._missing_executors}"
         if self.is_refused:
             return f"is not supported: {self.row.reason}"
         return f"has no effect: {self.row.reason}"
@@ -117,19 +103,11 @@ class Finding:
     @property
     def ignored_message(self) -> str:
         """The warning for a key that --allow-ignored drops."""
-        if self.missing:
-            return f"is ignored: it needs {self._missing_executors}"
         return f"is ignored: {self.row.reason}"
-
-    @property
-    def _missing_executors(self) -> str:
-        return " and ".join(f"{executor.name} ({executor.value})" for executor in self.missing)
 
     @property
     def hint(self) -> str:
         """What to do."""
-        if self.missing:
-            return "remove it, or use --allow-ignored to continue without it"
         return self.row.instead
 
 
@@ -151,95 +129,69 @@ def row_of(path: Path) -> KeySupport | None:
     return row
 
 
-def find_unapplied_keys(
-    config: Mapping[str, object], available: frozenset[Executor] = AVAILABLE
-) -> list[Finding]:
+def find_unapplied_keys(config: Mapping[str, object]) -> list[Finding]:
     """Return every unsupported, ignored or unknown key of a config, in the file's order.
 
     Nothing below a refused or meaningless key is listed again.
     """
-    walk = _SupportChecker(str(config.get("name") or ""), available)
-    return list(walk.below(config, (), _ROOT))
+    return list(_check_children(config, (), _ROOT))
 
 
-class _SupportChecker:
-    """One walk over a config."""
+def _check_children(value: object, path: Path, branch: _TrieNode) -> Iterator[Finding]:
+    """Yield the findings among the keys or items of a value."""
+    if isinstance(value, dict):
+        for key, child in value.items():
+            yield from _check_key(child, (*path, str(key)), branch)
+    elif isinstance(value, list):
+        for index, child in enumerate(value):
+            yield from _check_key(child, (*path, index), branch)
 
-    def __init__(self, project: str, available: frozenset[Executor]) -> None:
-        self.project = project
-        self.available = available
 
-    def below(self, value: object, path: Path, branch: _TrieNode) -> Iterator[Finding]:
-        """Yield the findings among the keys or items of a value."""
-        if isinstance(value, dict):
-            for key, child in value.items():
-                yield from self.one(child, (*path, str(key)), branch)
-        elif isinstance(value, list):
-            for index, child in enumerate(value):
-                yield from self.one(child, (*path, index), branch)
-
-    def one(self, value: object, path: Path, around: _TrieNode) -> Iterator[Finding]:
-        """Yield the findings at and below one key."""
-        step = path[-1]
-        branch = around.below.get(_ITEM if isinstance(step, int) else step)
-        if branch is None and isinstance(step, str):
-            if step.startswith(_EXTENSION):
-                # Other tools' extensions or YAML anchors: report only likely typos of x-dray.
-                if get_close_matches(step, ("x-dray",), cutoff=0.8):
-                    yield Finding(path, _FOREIGN_EXTENSION)
-                return
-            branch = around.below.get(_ANY)
-        if branch is None:
-            yield Finding(path, _UNKNOWN)
+def _check_key(value: object, path: Path, parent: _TrieNode) -> Iterator[Finding]:
+    """Yield the findings at and below one key."""
+    step = path[-1]
+    branch = parent.below.get(_ITEM if isinstance(step, int) else step)
+    if branch is None and isinstance(step, str):
+        if step.startswith(_EXTENSION):
+            # Other tools' extensions or YAML anchors: report only likely typos of x-dray.
+            if get_close_matches(step, ("x-dray",), cutoff=0.8):
+                yield Finding(path, _FOREIGN_EXTENSION)
             return
-        valued = _find_value_row(value, branch.values) if branch.values else None
-        if valued is not None and valued.key:
-            # An item of a list, such as a mount, is refused as a whole; of other mappings one key.
-            is_whole = isinstance(step, int) and valued.row.treatment is not Treatment.MEANINGLESS
-            options = () if is_whole else self.options(value, path, branch.values)
-            yield from options
-            if options:
-                return
-            valued = valued if is_whole else None
-        row = branch.row if valued is None else valued.row
-        finding = None if row is None else self.judge(value, path, row)
-        if finding is not None:
-            yield finding
-        elif branch.below and valued is None:
-            yield from self.below(value, path, branch)
+        branch = parent.below.get(_ANY)
+    if branch is None:
+        yield Finding(path, _UNKNOWN)
+        return
+    valued = _find_value_row(value, branch.values) if branch.values else None
+    if valued is not None and valued.key:
+        # An item of a list, such as a mount, is refused as a whole; of other mappings one key.
+        is_whole = isinstance(step, int) and valued.row.treatment is not Treatment.MEANINGLESS
+        options = () if is_whole else _check_options(value, path, branch.values)
+        yield from options
+        if options:
+            return
+        valued = valued if is_whole else None
+    row = branch.row if valued is None else valued.row
+    if row is not None and _is_reported(value, row):
+        yield Finding(path, row)
+    elif branch.below and valued is None:
+        yield from _check_children(value, path, branch)
 
-    def options(self, value: object, path: Path, rows: list[ValueSupport]) -> tuple[Finding, ...]:
-        """Return the findings for individual keys of a mapping whose other keys are accepted."""
-        options = value if isinstance(value, dict) else {}
-        results = (
-            self.judge(options[row.key], (*path, row.key), row.row)
-            for row in rows
-            if _matches_value_row(value, row)
-        )
-        return tuple(finding for finding in results if finding is not None)
 
-    def judge(self, value: object, path: Path, row: KeySupport) -> Finding | None:
-        """Return the finding for a key by its row; None when it is supported."""
-        missing: tuple[Executor, ...] = ()
-        if row.treatment is Treatment.HONOURED:
-            if self.available.issuperset(row.executors):
-                return None
-            missing = tuple(
-                executor for executor in row.executors if executor not in self.available
-            )
-        return None if self.is_neutral(value, path, row) else Finding(path, row, missing)
+def _check_options(value: object, path: Path, rows: list[ValueSupport]) -> tuple[Finding, ...]:
+    """Return the findings for individual keys of a mapping whose other keys are accepted."""
+    options = value if isinstance(value, dict) else {}
+    return tuple(
+        Finding((*path, row.key), row.row)
+        for row in rows
+        if _matches_value_row(value, row) and _is_reported(options[row.key], row.row)
+    )
 
-    def is_neutral(self, value: object, path: Path, row: KeySupport) -> bool:
-        """Return whether the value asks for nothing beyond the default."""
-        if value is None and row.treatment is Treatment.HONOURED:
-            # Null means unset, except under a user-defined name, where it declares the entry.
-            return None in row.neutral or not row.path.endswith(_ANY)
-        return any(
-            value == f"{self.project}_{path[-2]}"
-            if neutral == DEFAULT_NAME
-            else _is_same_value(value, neutral)
-            for neutral in row.neutral
-        )
+
+def _is_reported(value: object, row: KeySupport) -> bool:
+    """Return whether a value asks for something that dray does not do."""
+    return row.treatment is not Treatment.HONOURED and not any(
+        _is_same_value(value, neutral) for neutral in row.neutral
+    )
 
 
 def _is_same_value(value: object, other: object) -> bool:

@@ -20,7 +20,7 @@ _BRIDGE: Final = "com.docker.network.bridge."
 def _refused_option(
     key: str, values: tuple[str, ...], reason: str, instead: str, neutral: tuple[str, ...] = ()
 ) -> ValueSupport:
-    row = KeySupport(_PATH, Treatment.REFUSED, (), reason, instead, neutral)
+    row = KeySupport(_PATH, Treatment.REFUSED, reason, instead, neutral)
     return ValueSupport(_PATH, values, row, key)
 
 

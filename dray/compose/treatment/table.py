@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS, KeySpec, Kind
-from dray.compose.treatment.kinds import DEFAULT_NAME, Executor, KeySupport, Treatment, ValueSupport
+from dray.compose.treatment.kinds import KeySupport, Treatment, ValueSupport
 from dray.compose.treatment.network_security import NETWORK_SECURITY_ROWS
 
 __all__ = ["ROWS", "VALUE_ROWS"]
@@ -22,9 +22,9 @@ _UNMANAGED_CONTAINER: Final = (
 _EMPTY: Final[tuple[object, ...]] = ({}, [])
 
 
-def _keys(below: str, names: str, *executors: Executor, reason: str = "") -> list[KeySupport]:
+def _keys(below: str, names: str, *, reason: str = "") -> list[KeySupport]:
     """Return rows of honoured keys."""
-    return [KeySupport(below + name, executors=executors, reason=reason) for name in names.split()]
+    return [KeySupport(below + name, reason=reason) for name in names.split()]
 
 
 def _ignored(below: str, names: str, reason: str) -> list[KeySupport]:
@@ -37,7 +37,7 @@ def _refused(
     below: str, names: str, reason: str, instead: str, *, is_vital: bool = False
 ) -> list[KeySupport]:
     return [
-        KeySupport(below + name, Treatment.REFUSED, (), reason, instead, (), is_vital)
+        KeySupport(below + name, Treatment.REFUSED, reason, instead, (), is_vital)
         for name in names.split()
     ]
 
@@ -45,33 +45,30 @@ def _refused(
 def _top_level_rows() -> list[KeySupport]:
     return [
         *_ignored("", "version", "the specification no longer has versions"),
-        *_keys("", "name include", Executor.LOADER),
-        *_keys("include[].", "path env_file project_directory", Executor.LOADER),
-        *_keys("", "services services.*", Executor.LOADER),
+        *_keys("", "name include"),
+        *_keys("include[].", "path env_file project_directory"),
+        *_keys("", "services services.*"),
         *_keys(
             "",
             "jobs jobs.*",
-            Executor.LOADER,
             reason="from a draft of the specification: services that run when they are triggered",
         ),
         *_keys(
             "jobs.*.",
             "triggers triggers.schedule",
-            Executor.LOADER,
             reason="like `x-dray.schedule`; without it only `dray run` runs the job",
         ),
         KeySupport(
             "jobs.*.triggers.manual",
             Treatment.REFUSED,
-            (),
             "everybody who may deploy the project may run it",
             "remove it",
             (True,),
         ),
         *_refused("", "models", "dray does not run models", "run the model as a service"),
         *_refused("models.*.", "name model context_size runtime_flags", "see models", "see models"),
-        *_keys("", "networks networks.* volumes volumes.*", Executor.LOADER),
-        *_keys("", "configs configs.* secrets secrets.*", Executor.LOADER),
+        *_keys("", "networks networks.* volumes volumes.*"),
+        *_keys("", "configs configs.* secrets secrets.*"),
     ]
 
 
@@ -87,55 +84,41 @@ def _container_rows() -> list[KeySupport]:
             " pull_policy pull_refresh_after read_only runtime security_opt shm_size stdin_open"
             " stop_grace_period stop_signal storage_opt sysctls tmpfs tty ulimits user userns_mode"
             " uts working_dir",
-            Executor.RUNTIME,
         ),
-        *_keys(_SERVICE, "image", Executor.RUNTIME, reason="by default what `dray up` builds"),
-        *_keys(_SERVICE, "platform", Executor.PLACEMENT, Executor.RUNTIME),
-        *_keys(_SERVICE + "blkio_config.", "weight weight_device", Executor.RUNTIME),
-        *_keys(_SERVICE + "blkio_config.weight_device[].", "path weight", Executor.RUNTIME),
-        *_keys(_SERVICE + "blkio_config.weight_device[].", "Path Weight", Executor.RUNTIME),
+        *_keys(_SERVICE, "image", reason="by default what `dray up` builds"),
+        *_keys(_SERVICE, "platform"),
+        *_keys(_SERVICE + "blkio_config.", "weight weight_device"),
+        *_keys(_SERVICE + "blkio_config.weight_device[].", "path weight"),
+        *_keys(_SERVICE + "blkio_config.weight_device[].", "Path Weight"),
         *(
             row
             for name in ("read_bps", "read_iops", "write_bps", "write_iops")
             for row in [
-                *_keys(f"{_SERVICE}blkio_config.", f"device_{name}", Executor.RUNTIME),
+                *_keys(f"{_SERVICE}blkio_config.", f"device_{name}"),
                 *_keys(
                     f"{_SERVICE}blkio_config.device_{name}[].",
                     "path rate Path Rate",  # Docker Compose prints them with a capital
-                    Executor.RUNTIME,
                 ),
             ]
         ),
-        *_keys(_SERVICE + "devices[].", "source target permissions", Executor.RUNTIME),
+        *_keys(_SERVICE + "devices[].", "source target permissions"),
         *_keys(
             _SERVICE + "healthcheck.",
             "disable interval retries start_interval start_period test timeout",
-            Executor.RUNTIME,
         ),
-        *_keys(_SERVICE + "logging.", "driver options", Executor.RUNTIME),
-        *_keys(_SERVICE + "ulimits.*.", "soft hard", Executor.RUNTIME),
+        *_keys(_SERVICE + "logging.", "driver options"),
+        *_keys(_SERVICE + "ulimits.*.", "soft hard"),
     ]
 
 
 def _lifecycle_rows() -> list[KeySupport]:
     return [
-        *_keys(_SERVICE, "restart post_start pre_stop", Executor.AGENT),
-        *_keys(
-            _SERVICE,
-            "pre_start",
-            Executor.JOBS,
-            Executor.DEPENDENCIES,
-            reason="each command is a job that the service waits for",
-        ),
-        *_keys(
-            _SERVICE + "pre_start[].",
-            "command environment image privileged user working_dir",
-            Executor.JOBS,
-        ),
+        *_keys(_SERVICE, "restart post_start pre_stop"),
+        *_keys(_SERVICE, "pre_start", reason="each command is a job that the service waits for"),
+        *_keys(_SERVICE + "pre_start[].", "command environment image privileged user working_dir"),
         KeySupport(
             _SERVICE + "pre_start[].per_replica",
             Treatment.REFUSED,
-            (),
             "it runs once for the service, as in Docker Compose",
             "remove it",
             (False,),
@@ -146,24 +129,15 @@ def _lifecycle_rows() -> list[KeySupport]:
             for row in _keys(
                 f"{_SERVICE}{hook}[].",
                 "command environment privileged user working_dir",
-                Executor.AGENT,
             )
         ),
-        KeySupport(
-            _SERVICE + "isolation",
-            Treatment.REFUSED,
-            (),
-            _WINDOWS,
-            "remove it",
-            ("default",),
-        ),
+        KeySupport(_SERVICE + "isolation", Treatment.REFUSED, _WINDOWS, "remove it", ("default",)),
         *_ignored(_SERVICE, "cpu_count cpu_percent", f"{_WINDOWS}; cpus: is for all"),
         *_refused(_SERVICE, "credential_spec", _WINDOWS, "remove it"),
         *_refused(_SERVICE + "credential_spec.", "config file registry", _WINDOWS, "remove it"),
         *_keys(
             _SERVICE,
             "use_api_socket",
-            Executor.VOLUMES,
             reason="mounts `/var/run/docker.sock`, without your logins to registries",
         ),
     ]
@@ -172,15 +146,10 @@ def _lifecycle_rows() -> list[KeySupport]:
 def _client_and_loader_rows() -> list[KeySupport]:
     watch = "only `dray watch` and `dray up --watch` read it"
     return [
-        *_keys(_SERVICE, "extends profiles label_file", Executor.LOADER),
-        *_keys(_SERVICE + "extends.", "service file", Executor.LOADER),
-        *_keys(
-            _SERVICE,
-            "env_file",
-            Executor.LOADER,
-            reason="`environment` wins",
-        ),
-        *_keys(_SERVICE + "env_file[].", "path required format", Executor.LOADER),
+        *_keys(_SERVICE, "extends profiles label_file"),
+        *_keys(_SERVICE + "extends.", "service file"),
+        *_keys(_SERVICE, "env_file", reason="`environment` wins"),
+        *_keys(_SERVICE + "env_file[].", "path required format"),
         *_ignored(_SERVICE, "attach", "`dray up` follows no logs; `dray logs` does"),
         *_ignored(_SERVICE, "develop develop.watch", watch),
         *_ignored(
@@ -193,24 +162,21 @@ def _client_and_loader_rows() -> list[KeySupport]:
             "command environment privileged user working_dir",
             watch,
         ),
-        *_keys(
-            _SERVICE, "expose", Executor.NETWORK, reason="in a network, every port is reachable"
-        ),
-        *_keys(_SERVICE, "build", Executor.CLIENT_BUILD),
+        *_keys(_SERVICE, "expose", reason="in a network, every port is reachable"),
+        *_keys(_SERVICE, "build"),
         *_keys(
             _SERVICE + "build.",
             "additional_contexts args cache_from cache_to context dockerfile dockerfile_inline"
             " entitlements extra_hosts isolation labels network no_cache no_cache_filter platforms"
             " privileged provenance pull sbom secrets shm_size ssh tags target ulimits",
-            Executor.CLIENT_BUILD,
         ),
-        *_keys(_SERVICE + "build.secrets[].", "source target", Executor.CLIENT_BUILD),
+        *_keys(_SERVICE + "build.secrets[].", "source target"),
         *_ignored(
             _SERVICE + "build.secrets[].",
             "uid gid mode",
             "the Dockerfile's own mount says who may read it",
         ),
-        *_keys(_SERVICE + "build.ulimits.*.", "soft hard", Executor.CLIENT_BUILD),
+        *_keys(_SERVICE + "build.ulimits.*.", "soft hard"),
         *_refused(_SERVICE, "models", "dray does not run models", "run the model as a service"),
         *_refused(_SERVICE + "models.*.", "endpoint_var model_var", "see models", "see models"),
         *_refused(
@@ -235,64 +201,51 @@ def _deploy_rows() -> list[KeySupport]:
     resources = deploy + "resources."
     generic = resources + "reservations.generic_resources"
     return [
-        *_keys(_SERVICE, "deploy", Executor.RECONCILE),
-        *_keys(_SERVICE, "scale", Executor.RECONCILE, reason="older form of deploy.replicas"),
-        *_keys(deploy, "mode replicas", Executor.RECONCILE),
-        *_keys(deploy, "labels", Executor.STORE),
-        KeySupport(deploy + "endpoint_mode", executors=(Executor.ROUTING,)),
+        *_keys(_SERVICE, "deploy"),
+        *_keys(_SERVICE, "scale", reason="older form of deploy.replicas"),
+        *_keys(deploy, "mode replicas"),
+        *_keys(deploy, "labels"),
+        KeySupport(deploy + "endpoint_mode"),
         *(
             row
             for name in ("update_config", "rollback_config")
             for row in [
-                KeySupport(deploy + name, executors=(Executor.ROLLOUT,), neutral=_EMPTY),
-                *_keys(f"{deploy}{name}.", update, Executor.ROLLOUT),
-                *_keys(f"{deploy}{name}.", "order", Executor.ROLLOUT, reason=order),
+                KeySupport(deploy + name),
+                *_keys(f"{deploy}{name}.", update),
+                *_keys(f"{deploy}{name}.", "order", reason=order),
             ]
         ),
-        KeySupport(deploy + "restart_policy", executors=(Executor.AGENT,), neutral=_EMPTY),
-        *_keys(deploy + "restart_policy.", "condition delay max_attempts window", Executor.AGENT),
-        *_keys(deploy, "placement", Executor.PLACEMENT),
+        KeySupport(deploy + "restart_policy"),
+        *_keys(deploy + "restart_policy.", "condition delay max_attempts window"),
+        *_keys(deploy, "placement"),
         *_keys(
             deploy + "placement.",
             "constraints",
-            Executor.PLACEMENT,
             reason="as in Docker Swarm: `node.role`, `node.labels.NAME`, `node.ip` …",
         ),
-        *_keys(
-            deploy + "placement.",
-            "preferences preferences[].spread max_replicas_per_node",
-            Executor.PLACEMENT,
-        ),
-        *_keys(deploy, "resources", Executor.PLACEMENT),
-        *_keys(resources, "limits", Executor.RUNTIME),
-        *_keys(resources + "limits.", "cpus memory pids", Executor.RUNTIME),
-        *_keys(resources, "reservations", Executor.PLACEMENT),
-        *_keys(resources + "reservations.", "cpus memory", Executor.PLACEMENT),
-        *_keys(_SERVICE, "mem_reservation", Executor.PLACEMENT),
-        *_keys("", generic, Executor.PLACEMENT_DEVICES),
-        *_keys(generic, "[].discrete_resource_spec", Executor.PLACEMENT_DEVICES),
-        *_keys(generic + "[].discrete_resource_spec.", "kind value", Executor.PLACEMENT_DEVICES),
-        *_keys(resources + "reservations.", "devices", Executor.PLACEMENT_DEVICES),
-        *_keys(resources + "reservations.devices[].", devices, Executor.PLACEMENT_DEVICES),
-        *_keys(_SERVICE, "gpus", Executor.PLACEMENT_DEVICES),
-        *_keys(_SERVICE + "gpus[].", devices, Executor.PLACEMENT_DEVICES),
+        *_keys(deploy + "placement.", "preferences preferences[].spread max_replicas_per_node"),
+        *_keys(deploy, "resources"),
+        *_keys(resources, "limits"),
+        *_keys(resources + "limits.", "cpus memory pids"),
+        *_keys(resources, "reservations"),
+        *_keys(resources + "reservations.", "cpus memory"),
+        *_keys(_SERVICE, "mem_reservation"),
+        *_keys("", generic),
+        *_keys(generic, "[].discrete_resource_spec"),
+        *_keys(generic + "[].discrete_resource_spec.", "kind value"),
+        *_keys(resources + "reservations.", "devices"),
+        *_keys(resources + "reservations.devices[].", devices),
+        *_keys(_SERVICE, "gpus"),
+        *_keys(_SERVICE + "gpus[].", devices),
         *(
             row
             for holder in (resources + "reservations.devices[].", _SERVICE + "gpus[].")
-            for row in _keys(holder, "device_ids", Executor.PLACEMENT_DEVICES, reason=reason)
+            for row in _keys(holder, "device_ids", reason=reason)
         ),
-        *_keys(_SERVICE, "depends_on", Executor.DEPENDENCIES),
-        *_keys(_SERVICE + "depends_on.*.", "condition", Executor.DEPENDENCIES),
-        KeySupport(
-            _SERVICE + "depends_on.*.required",
-            executors=(Executor.DEPENDENCY_OPTIONS,),
-            neutral=(True,),
-        ),
-        KeySupport(
-            _SERVICE + "depends_on.*.restart",
-            executors=(Executor.DEPENDENCY_OPTIONS,),
-            neutral=(False,),
-        ),
+        *_keys(_SERVICE, "depends_on"),
+        *_keys(_SERVICE + "depends_on.*.", "condition"),
+        KeySupport(_SERVICE + "depends_on.*.required"),
+        KeySupport(_SERVICE + "depends_on.*.restart"),
     ]
 
 
@@ -305,44 +258,30 @@ _IPV4: Final = "networks have IPv4 only"
 def _network_rows() -> list[KeySupport]:
     one = _SERVICE + "networks.*."
     return [
-        *_keys(_SERVICE, "networks", Executor.LOADER),
+        *_keys(_SERVICE, "networks"),
         KeySupport(
-            _SERVICE + "networks.*",
-            executors=(Executor.NETWORK,),
-            reason="every service is on `default` without asking for it",
+            _SERVICE + "networks.*", reason="every service is on `default` without asking for it"
         ),
         # What every service has without a word in the file.
-        KeySupport(
-            _SERVICE + "networks.default", executors=(Executor.NETWORK,), neutral=(None, {})
-        ),
-        *_keys(one, "aliases", Executor.DISCOVERY),
+        KeySupport(_SERVICE + "networks.default"),
+        *_keys(one, "aliases"),
         *_ignored(one, "driver_opts", _OWN_NETWORK),
         *_ignored(one, "gw_priority priority", _ONE_INTERFACE),
         *_keys(
             one,
             "ipv4_address",
-            Executor.ROUTING,
             reason="reaches the container, whose own interface has another address",
         ),
         *_ignored(one, "ipv6_address", _IPV4),
         *_ignored(one, "interface_name link_local_ips", _ONE_INTERFACE),
-        *_keys(one, "mac_address", Executor.NETWORK),
-        *_keys(
-            _SERVICE,
-            "container_name",
-            Executor.DISCOVERY,
-            reason="a further name of the service in DNS",
-        ),
-        *_keys(_SERVICE, "links", Executor.DISCOVERY),
-        *_keys(_SERVICE, "mac_address network_mode", Executor.NETWORK),
-        *_keys(_SERVICE, "ports", Executor.LOADER),
-        *_keys(_SERVICE, "ports[]", Executor.ROUTING),
-        *_keys(
-            _SERVICE + "ports[].",
-            "target published protocol mode host_ip name",
-            Executor.ROUTING,
-        ),
-        *_keys(_SERVICE + "ports[].", "app_protocol", Executor.STORE, reason="shown only"),
+        *_keys(one, "mac_address"),
+        *_keys(_SERVICE, "container_name", reason="a further name of the service in DNS"),
+        *_keys(_SERVICE, "links"),
+        *_keys(_SERVICE, "mac_address network_mode"),
+        *_keys(_SERVICE, "ports"),
+        *_keys(_SERVICE, "ports[]"),
+        *_keys(_SERVICE + "ports[].", "target published protocol mode host_ip name"),
+        *_keys(_SERVICE + "ports[].", "app_protocol", reason="shown only"),
         *_refused(
             _SERVICE,
             "external_links",
@@ -352,7 +291,7 @@ def _network_rows() -> list[KeySupport]:
         *(
             row
             for kind in ("networks", "volumes", "configs", "secrets")
-            for row in _keys(f"{kind}.*.", "external.name", Executor.LOADER, reason="older form")
+            for row in _keys(f"{kind}.*.", "external.name", reason="older form")
         ),
         *_network_definitions(),
     ]
@@ -361,31 +300,23 @@ def _network_rows() -> list[KeySupport]:
 def _network_definitions() -> list[KeySupport]:
     net = "networks.*."
     return [
-        KeySupport(net + "name", executors=(Executor.NETWORK,), neutral=(DEFAULT_NAME,)),
-        *_keys(net, "labels", Executor.STORE),
+        KeySupport(net + "name"),
+        *_keys(net, "labels"),
         *_ignored(net, "driver_opts", _OWN_NETWORK),
         *_ignored(net, "attachable", "only containers that dray runs are on its networks"),
-        *(
-            KeySupport(net + name, executors=(Executor.NETWORK,), neutral=(False,))
-            for name in ("external", "internal")
-        ),
+        *(KeySupport(net + name) for name in ("external", "internal")),
         KeySupport(
             net + "driver",
             Treatment.MEANINGLESS,
-            (),
             _OWN_NETWORK,
             neutral=("", "default", "bridge", "overlay"),  # what dray's networks do
         ),
-        KeySupport(net + "enable_ipv4", Treatment.MEANINGLESS, (), _IPV4, neutral=(True,)),
-        KeySupport(net + "enable_ipv6", Treatment.MEANINGLESS, (), _IPV4, neutral=(False,)),
-        KeySupport(net + "ipam", Treatment.MEANINGLESS, (), _SUBNETS, neutral=_EMPTY),
+        KeySupport(net + "enable_ipv4", Treatment.MEANINGLESS, _IPV4, neutral=(True,)),
+        KeySupport(net + "enable_ipv6", Treatment.MEANINGLESS, _IPV4, neutral=(False,)),
+        KeySupport(net + "ipam", Treatment.MEANINGLESS, _SUBNETS, neutral=_EMPTY),
         *_ignored(net + "ipam.", "driver options", _OWN_NETWORK),
         *_ignored(net + "ipam.", "config", _SUBNETS),
-        *_ignored(
-            net + "ipam.config[].",
-            "subnet gateway",
-            _SUBNETS,
-        ),
+        *_ignored(net + "ipam.config[].", "subnet gateway", _SUBNETS),
         *_ignored(net + "ipam.config[].", "ip_range aux_addresses", _OWN_NETWORK),
     ]
 
@@ -393,41 +324,40 @@ def _network_definitions() -> list[KeySupport]:
 def _mount_rows() -> list[KeySupport]:
     mount = _SERVICE + "volumes[]."
     return [
-        *_keys(_SERVICE, "volumes", Executor.LOADER),
-        *_keys(_SERVICE, "volumes[]", Executor.VOLUMES),
-        *_keys(mount, "type source target read_only", Executor.VOLUMES),
+        *_keys(_SERVICE, "volumes"),
+        *_keys(_SERVICE, "volumes[]"),
+        *_keys(mount, "type source target read_only"),
         *_ignored(mount, "consistency", "Docker on Linux has one consistency"),
-        *_keys(mount, "bind volume", Executor.VOLUMES),
-        *_keys(mount, "tmpfs image", Executor.RUNTIME),
-        *_keys(mount + "bind.", "create_host_path propagation recursive selinux", Executor.VOLUMES),
-        *_keys(mount + "volume.", "labels nocopy subpath", Executor.VOLUMES),
-        *_keys(mount + "tmpfs.", "mode size", Executor.RUNTIME),
-        *_keys(mount + "image.", "subpath", Executor.RUNTIME),
+        *_keys(mount, "bind volume"),
+        *_keys(mount, "tmpfs image"),
+        *_keys(mount + "bind.", "create_host_path propagation recursive selinux"),
+        *_keys(mount + "volume.", "labels nocopy subpath"),
+        *_keys(mount + "tmpfs.", "mode size"),
+        *_keys(mount + "image.", "subpath"),
         *_keys(
             _SERVICE,
             "volumes_from",
-            Executor.VOLUMES,
             reason="what the other service mounts from the node and from named volumes",
         ),
-        KeySupport("volumes.*.name", executors=(Executor.VOLUMES,), neutral=(DEFAULT_NAME,)),
-        KeySupport("volumes.*.driver", executors=(Executor.VOLUMES,), neutral=("", "local")),
-        *_keys("volumes.*.", "external driver_opts labels", Executor.VOLUMES),
-        *_keys(_SERVICE, "configs secrets", Executor.FILES),
+        KeySupport("volumes.*.name"),
+        KeySupport("volumes.*.driver"),
+        *_keys("volumes.*.", "external driver_opts labels"),
+        *_keys(_SERVICE, "configs secrets"),
         *(
             row
             for kind in ("configs", "secrets")
-            for row in _keys(f"{_SERVICE}{kind}[].", "source target uid gid mode", Executor.FILES)
+            for row in _keys(f"{_SERVICE}{kind}[].", "source target uid gid mode")
         ),
-        KeySupport("configs.*.name", executors=(Executor.FILES,), neutral=(DEFAULT_NAME,)),
-        *_keys("configs.*.", "content environment file", Executor.LOADER),
-        *_keys("configs.*.", "external", Executor.FILES),
-        *_keys("configs.*.", "labels", Executor.STORE),
-        *_keys("configs.*.", "template_driver", Executor.TEMPLATES),
-        KeySupport("secrets.*.name", executors=(Executor.FILES,), neutral=(DEFAULT_NAME,)),
-        *_keys("secrets.*.", "content environment file", Executor.LOADER),
-        *_keys("secrets.*.", "external", Executor.FILES),
-        *_keys("secrets.*.", "labels", Executor.STORE),
-        *_keys("secrets.*.", "template_driver", Executor.TEMPLATES),
+        KeySupport("configs.*.name"),
+        *_keys("configs.*.", "content environment file"),
+        *_keys("configs.*.", "external"),
+        *_keys("configs.*.", "labels"),
+        *_keys("configs.*.", "template_driver"),
+        KeySupport("secrets.*.name"),
+        *_keys("secrets.*.", "content environment file"),
+        *_keys("secrets.*.", "external"),
+        *_keys("secrets.*.", "labels"),
+        *_keys("secrets.*.", "template_driver"),
         *_refused(
             "secrets.*.",
             "driver driver_opts",
@@ -437,24 +367,13 @@ def _mount_rows() -> list[KeySupport]:
     ]
 
 
-def _x_dray_rows(
-    below: str, words: Iterable[KeySpec], around: Executor | None = None
-) -> list[KeySupport]:
+def _x_dray_rows(below: str, words: Iterable[KeySpec]) -> list[KeySupport]:
     """Return one row per `x-dray` key, including nested keys."""
     rows: list[KeySupport] = []
     for word in words:
-        executor = word.executor or around
-        assert executor is not None, word.name
         path = f"{below}.{word.name}"
-        neutral: tuple[object, ...] = ()
-        if word.kind is Kind.FLAG:
-            neutral = (False,)
-        elif word.kind is Kind.CHOICE:
-            neutral = word.choices[:1]  # the first one is the default
-        elif word.low < 0:
-            neutral = (0,)
-        rows.append(KeySupport(path, executors=(executor,), reason=word.means, neutral=neutral))
-        rows += _x_dray_rows(f"{path}[]" if word.kind is Kind.RULES else path, word.words, executor)
+        rows.append(KeySupport(path, reason=word.means))
+        rows += _x_dray_rows(f"{path}[]" if word.kind is Kind.RULES else path, word.words)
     return rows
 
 
@@ -466,50 +385,45 @@ ROWS: Final[tuple[KeySupport, ...]] = (
     *_deploy_rows(),
     *_network_rows(),
     *_mount_rows(),
-    KeySupport("x-dray", executors=(Executor.LOADER,), reason="what dray adds to Compose"),
+    KeySupport("x-dray", reason="what dray adds to Compose"),
     *_x_dray_rows("x-dray", PROJECT_KEYS),
-    KeySupport(_SERVICE + "x-dray", executors=(Executor.LOADER,), reason="what dray adds"),
+    KeySupport(_SERVICE + "x-dray", reason="what dray adds"),
     *_x_dray_rows(_SERVICE + "x-dray", SERVICE_KEYS),
     KeySupport(
         _SERVICE + "x-ports",
-        executors=(Executor.INGRESS,),
         reason="Uncloud's form of x-dray.ingress; with @host, of ports in mode host",
     ),
 )
 """Every key, in the order of the document."""
 
 
-def _supported_values(path: str, values: str, *executors: Executor, key: str = "") -> ValueSupport:
-    return ValueSupport(path, tuple(values.split()), KeySupport(path, executors=executors), key)
+def _supported_values(path: str, values: str, *, key: str = "") -> ValueSupport:
+    return ValueSupport(path, tuple(values.split()), KeySupport(path), key)
 
 
 def _refused_values(
     path: str, values: str, reason: str, instead: str, *, key: str = "", is_vital: bool = False
 ) -> ValueSupport:
-    row = KeySupport(path, Treatment.REFUSED, (), reason, instead, (), is_vital)
+    row = KeySupport(path, Treatment.REFUSED, reason, instead, (), is_vital)
     return ValueSupport(path, tuple(values.split()), row, key)
 
 
 _ONE_GPU: Final = "without a number, a container gets one GPU"
 
 VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
-    _supported_values(_SERVICE + "deploy.mode", "global", Executor.RECONCILE_GLOBAL),
-    _supported_values(_SERVICE + "deploy.mode", "replicated-job global-job", Executor.JOBS),
-    _supported_values(_SERVICE + "deploy.endpoint_mode", "dnsrr", Executor.DISCOVERY),
-    _supported_values(
-        _SERVICE + "ports[]", "host", Executor.PLACEMENT_PORTS, Executor.ROUTING, key="mode"
-    ),
-    _supported_values(_SERVICE + "pull_policy", "build", Executor.CLIENT_BUILD),
+    _supported_values(_SERVICE + "deploy.mode", "global"),
+    _supported_values(_SERVICE + "deploy.mode", "replicated-job global-job"),
+    _supported_values(_SERVICE + "deploy.endpoint_mode", "dnsrr"),
+    _supported_values(_SERVICE + "ports[]", "host", key="mode"),
+    _supported_values(_SERVICE + "pull_policy", "build"),
     _refused_values(
         "networks.*.driver",
         "macvlan ipvlan host",
         "containers have no address in the network of their node",
         "remove it, and publish ports or write network_mode: host",
     ),
-    _supported_values(_SERVICE + "network_mode", "host none", Executor.RUNTIME),
-    _supported_values(
-        _SERVICE + "network_mode", "service:*", Executor.PLACEMENT_AFFINITY, Executor.NETWORK
-    ),
+    _supported_values(_SERVICE + "network_mode", "host none"),
+    _supported_values(_SERVICE + "network_mode", "service:*"),
     _refused_values(
         _SERVICE + "network_mode",
         "container:*",
@@ -522,16 +436,10 @@ VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
         ("*",),
         KeySupport(
             _SERVICE + "network_mode",
-            executors=(Executor.NETWORK,),
             reason="the network of that name, as an external one under `networks:`",
         ),
     ),
-    *(
-        _supported_values(
-            _SERVICE + key, "service:*", Executor.PLACEMENT_AFFINITY, Executor.RUNTIME
-        )
-        for key in ("ipc", "pid")
-    ),
+    *(_supported_values(_SERVICE + key, "service:*") for key in ("ipc", "pid")),
     *(
         _refused_values(
             _SERVICE + key,
@@ -541,7 +449,7 @@ VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
         )
         for key in ("ipc", "pid")
     ),
-    _supported_values(_SERVICE + "volumes[]", "tmpfs image", Executor.RUNTIME, key="type"),
+    _supported_values(_SERVICE + "volumes[]", "tmpfs image", key="type"),
     _refused_values(_SERVICE + "volumes[]", "npipe", _WINDOWS, "use a bind mount", key="type"),
     _refused_values(
         _SERVICE + "volumes[]",
@@ -552,10 +460,10 @@ VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
     ),
     *(
         ValueSupport(
-            path, ("-1", "all"), KeySupport(path, Treatment.MEANINGLESS, (), _ONE_GPU), "count"
+            path, ("-1", "all"), KeySupport(path, Treatment.MEANINGLESS, _ONE_GPU), "count"
         )
         for path in (_SERVICE + "gpus[]", _SERVICE + "deploy.resources.reservations.devices[]")
     ),
     *NETWORK_SECURITY_ROWS,
 )
-"""Values that need another executor than their key, or are rejected; the first match wins."""
+"""Values that are treated or documented apart from their key; the first match wins."""

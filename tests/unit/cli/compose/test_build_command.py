@@ -14,7 +14,7 @@ from dray.cli.compose.docker_client import local_images
 from dray.cli.compose.images import build_images
 from dray.cli.context import Context
 from dray.compose import Build, Loaded
-from dray.compose.treatment.lookup import ROWS, Executor
+from dray.compose.treatment.lookup import ROWS, Treatment
 from dray.errors import FailedPrecondition
 from dray.model import ProjectSpec
 from tests.builders import a_service
@@ -73,7 +73,7 @@ def test_every_key_of_a_build_is_tried() -> None:
     keys = {
         row.path.removeprefix(_PREFIX)
         for row in ROWS
-        if row.executors == (Executor.CLIENT_BUILD,) and row.path.startswith(_PREFIX)
+        if row.treatment is Treatment.HONOURED and row.path.startswith(_PREFIX)
     }
     assert keys == set(TOLD) | _INSIDE
 

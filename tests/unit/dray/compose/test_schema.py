@@ -12,7 +12,6 @@ from dray.cli.app import main
 from dray.compose.schema.json_schema import DIALECT, compose_schema
 from dray.compose.schema.keys import key_paths
 from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS
-from dray.compose.treatment.lookup import AVAILABLE, Executor
 from tests.json_schema import violations
 
 SCHEMA = compose_schema()
@@ -99,11 +98,13 @@ def test_every_key_is_there_and_described() -> None:
     assert [path for path, text in found.items() if not text] == []
 
 
-def test_a_description_says_what_is_not_there_yet() -> None:
-    """It follows the executors."""
-    today = _described(compose_schema(AVAILABLE - {Executor.AGENT}))["services.*.restart"]
-    later = _described(compose_schema(AVAILABLE | {Executor.AGENT}))["services.*.restart"]
-    assert (today, later) == ("Refused until there is: AGENT.", "Carried out by: AGENT.")
+def test_a_description_states_the_support() -> None:
+    """Supported, ignored and refused keys are told apart."""
+    described = _described(SCHEMA)
+    assert described["services.*.restart"] == "Supported."
+    assert described["services.*.scale"] == "Older form of deploy.replicas."
+    assert described["services.*.attach"].startswith("Has no effect: ")
+    assert described["services.*.provider"].startswith("Refused: ")
 
 
 def test_the_command_prints_it(capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,4 +1,4 @@
-"""Every key of an available executor reaches it and changes what it does.
+"""Keys of the container runtime, of placement and of the reconciler change what those do.
 
 A key that is called honoured without an effect would be dropped in silence.
 """
@@ -10,7 +10,6 @@ from typing import Any, Final
 import pytest
 
 from dray.api.v1 import spec_pb2
-from dray.compose.treatment.lookup import AVAILABLE, ROWS, Executor
 from dray.convert import from_proto, to_proto
 from dray.model import NodeCapacity, NodeCondition, ProjectSpec, ServiceSpec, Taint, TaintEffect
 from dray.names import NodeId
@@ -34,7 +33,6 @@ from tests.builders import (
 from tests.compose_views import a_config, project_of
 
 _API: Final = (1, 48)  # an engine that knows everything that can be said
-_PREFIX: Final = "services.*."
 
 TOLD: Final[dict[str, Any]] = {
     "annotations": {"a": "b"},
@@ -94,11 +92,11 @@ TOLD: Final[dict[str, Any]] = {
     "working_dir": "/srv",
 }
 # Not said when a container is made: the runtime's `pull` reads them, held by its contract tests.
-_PULLED: Final = {"pull_policy", "pull_refresh_after"}
+PULLED: Final = {"pull_policy", "pull_refresh_after"}
 
 
 def _spec(service: dict[str, Any], **top: object) -> ServiceSpec:
-    result = project_of(a_config(service, **top), available=AVAILABLE)
+    result = project_of(a_config(service, **top))
     assert not [*result.refusals, *result.faults, *result.problems]
     return result.project.services[0]
 
@@ -109,18 +107,6 @@ def _body(service: dict[str, Any]) -> CreateBody:
     body = create_body(request, api=_API)
     assert isinstance(body, CreateBody), body
     return body
-
-
-def test_every_key_of_the_runtime_is_tried() -> None:
-    """The table above has every key of a service that the runtime carries out."""
-    keys = {
-        name
-        for row in ROWS
-        if row.executors == (Executor.RUNTIME,)
-        and row.path.startswith(_PREFIX)
-        and "." not in (name := row.path.removeprefix(_PREFIX))
-    }
-    assert keys == set(TOLD) | _PULLED
 
 
 @pytest.mark.parametrize("key", TOLD)
@@ -221,16 +207,6 @@ NESTED: Final[dict[str, tuple[dict[str, Any], dict[str, Any]]]] = {
         _mount(type="image", source="a", image={"subpath": "b"}),
     ),
 }
-
-
-def test_every_key_below_a_key_of_the_runtime_is_tried() -> None:
-    """The table above has every key inside a service's keys that the runtime carries out."""
-    keys = {
-        name
-        for row in ROWS
-        if row.executors == (Executor.RUNTIME,) and "." in (name := row.path.removeprefix(_PREFIX))
-    }
-    assert keys == set(NESTED)
 
 
 @pytest.mark.parametrize("path", NESTED)
@@ -347,7 +323,6 @@ def test_labels_of_a_service_are_kept_with_it() -> None:
     """`deploy.labels` and the project's labels are in what the store keeps and the API shows."""
     result = project_of(
         a_config({"deploy": {"labels": {"a": "b"}}}, **{"x-dray": {"labels": {"c": "d"}}}),
-        available=AVAILABLE,
     )
     kept = from_proto(to_proto(result.project, spec_pb2.ProjectSpec), ProjectSpec)
     assert (kept.services[0].labels, kept.labels) == ((("a", "b"),), (("c", "d"),))

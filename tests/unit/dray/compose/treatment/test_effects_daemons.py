@@ -11,7 +11,6 @@ from typing import Any, Final
 import pytest
 
 from dray.compose.project import Projected
-from dray.compose.treatment.lookup import AVAILABLE, ROWS, Executor, Treatment
 from dray.model import NodeCapacity, NodeCondition, ServiceSpec
 from dray.model.resources import GenericResource, Gpu
 from dray.scheduler.planning.placement import cluster_view, place
@@ -29,16 +28,6 @@ from tests.builders import (
 )
 from tests.compose_views import a_config, project_of
 
-_PREFIX: Final = "services.*."
-# Held by the other tables of this folder.
-_ELSEWHERE: Final = {
-    Executor.LOADER,
-    Executor.CLIENT_BUILD,
-    Executor.STORE,
-    Executor.RECONCILE,
-    Executor.PLACEMENT,
-    Executor.RUNTIME,
-}
 _HOOK: Final = {"command": ["x"]}
 _PORT: Final = {"target": 80, "mode": "ingress"}
 _VOLUME: Final = {"type": "volume", "source": "data", "target": "/a"}
@@ -376,22 +365,10 @@ def _projected(service: dict[str, Any], **top: object) -> Projected:
     )
     services: Any = config["services"]
     services["db"] = {"image": "x", "command": None, "entrypoint": None, "volumes": [_VOLUME]}
-    result = project_of(config, available=AVAILABLE)
+    result = project_of(config)
     assert not result.refusals, [str(each) for each in result.refusals]
     assert not result.faults, [str(each) for each in result.faults]
     return result
-
-
-def test_every_key_of_the_daemons_is_tried() -> None:
-    """The tables above have every key that an available part of a daemon carries out."""
-    keys = {
-        row.path
-        for row in ROWS
-        if row.treatment is Treatment.HONOURED
-        and AVAILABLE.issuperset(row.executors)
-        and not _ELSEWHERE.issuperset(row.executors)
-    }
-    assert keys == {f"{_PREFIX}{path}" for path in SERVICE} | set(TOP)
 
 
 @pytest.mark.parametrize("path", SERVICE)

@@ -8,7 +8,6 @@ from typing import Final
 import pytest
 
 from dray.compose import Loaded, LoadRequest, load
-from dray.compose.treatment.lookup import ROWS, Executor
 from tests.compose_cases.files import FOLDER, MemoryFiles
 
 _Files = Mapping[str, str]
@@ -126,7 +125,7 @@ EFFECTS: Final[dict[str, tuple[_Files | str, _Files | str]]] = {
     "services.*.x-dray": (_WEB, _web("x-dray: {policy: spread}")),
 }
 # What the official tool prints and no file may say; and a number that has one value.
-_UNSAYABLE: Final = {"secrets.*.content", "x-dray.version"}
+UNSAYABLE: Final = {"secrets.*.content", "x-dray.version"}
 
 
 def _loaded(files: _Files | str, name: str = "compose.yaml") -> Loaded:
@@ -149,12 +148,6 @@ def _loaded(files: _Files | str, name: str = "compose.yaml") -> Loaded:
     result = load(request, MemoryFiles(given))
     assert isinstance(result, Loaded), "\n".join(map(str, result.problems))
     return result
-
-
-def test_every_key_of_the_loader_is_tried() -> None:
-    """The table above has every key that nothing but the loader carries out."""
-    keys = {row.path for row in ROWS if row.executors == (Executor.LOADER,)}
-    assert keys == set(EFFECTS) | _UNSAYABLE
 
 
 @pytest.mark.parametrize("path", EFFECTS)

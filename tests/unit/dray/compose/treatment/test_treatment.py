@@ -1,4 +1,4 @@
-"""Every key has one treatment, which follows from the executors that there are."""
+"""Every key is supported, ignored or refused."""
 
 from __future__ import annotations
 
@@ -9,17 +9,8 @@ import pytest
 
 from dray.compose.project.reader import Path
 from dray.compose.schema.keys import key_paths
-from dray.compose.treatment.lookup import (
-    AVAILABLE,
-    ROWS,
-    VALUE_ROWS,
-    Executor,
-    Treatment,
-    find_unapplied_keys,
-    row_of,
-)
-from dray.model import ServiceModeKind
-from tests.compose_views import ALL, a_config, project_of
+from dray.compose.treatment.lookup import ROWS, VALUE_ROWS, Treatment, row_of
+from tests.compose_views import a_config, project_of
 
 # Rows beyond the keys of files: names that people choose, items of lists, and what only the
 # official tool's own output has.
@@ -38,25 +29,10 @@ def test_every_key_of_the_specification_has_a_row_and_no_row_is_left_over() -> N
 
 
 def test_every_row_says_what_it_must() -> None:
-    """Honoured keys name executors, the others a reason, and refused ones what to do."""
+    """Keys that are not supported give a reason, and refused ones what to do."""
     for row in [*ROWS, *(each.row for each in VALUE_ROWS)]:
-        if row.treatment is Treatment.HONOURED:
-            assert row.executors, row.path
-        else:
-            assert row.reason, row.path
-            assert not row.executors, row.path
+        assert row.reason or row.treatment is Treatment.HONOURED, row.path
         assert bool(row.instead) == (row.treatment is Treatment.REFUSED), row.path
-
-
-def test_every_executor_has_a_key() -> None:
-    """No executor is listed that carries out nothing."""
-    used = {
-        executor
-        for row in [*ROWS, *(each.row for each in VALUE_ROWS)]
-        for executor in row.executors
-    }
-    assert used == ALL
-    assert used >= AVAILABLE
 
 
 def test_every_key_finds_its_own_row() -> None:
@@ -69,57 +45,6 @@ def test_every_key_finds_its_own_row() -> None:
         row = row_of(steps)
         assert row is not None, path
         assert row.path == path
-
-
-@pytest.mark.parametrize(
-    ("service", "path", "missing"),
-    [
-        ({"restart": "always"}, ("restart",), ["AGENT"]),
-        (
-            {"depends_on": {"db": {"condition": "service_started"}}},
-            ("depends_on",),
-            ["DEPENDENCIES"],
-        ),
-        ({"ports": [{"target": 80, "mode": "ingress"}]}, ("ports", 0), ["ROUTING"]),
-        (
-            {"ports": [{"target": 80, "mode": "host"}]},
-            ("ports", 0),
-            ["PLACEMENT_PORTS", "ROUTING"],
-        ),
-        (
-            {"volumes": [{"type": "bind", "source": "/a", "target": "/a"}]},
-            ("volumes", 0),
-            ["VOLUMES"],
-        ),
-        ({"build": {"context": "."}}, ("build",), ["CLIENT_BUILD"]),
-        ({"deploy": {"mode": "global"}}, ("deploy", "mode"), ["RECONCILE_GLOBAL"]),
-        ({"deploy": {"mode": "global-job"}}, ("deploy", "mode"), ["JOBS"]),
-        (
-            {"deploy": {"update_config": {"order": "start-first"}}},
-            ("deploy", "update_config"),
-            ["ROLLOUT"],
-        ),
-        ({"gpus": [{"count": 1}]}, ("gpus",), ["PLACEMENT_DEVICES"]),
-        ({"networks": {"other": None}}, ("networks", "other"), ["NETWORK"]),
-        ({"networks": {"default": {"aliases": ["a"]}}}, ("networks", "default"), ["NETWORK"]),
-        ({"network_mode": "service:db"}, ("network_mode",), ["PLACEMENT_AFFINITY", "NETWORK"]),
-        ({"x-dray": {"singleton": True}}, ("x-dray", "singleton"), ["SINGLETON"]),
-        ({"x-dray": {"schedule": "@daily"}}, ("x-dray", "schedule"), ["CRON"]),
-        ({"secrets": [{"source": "a"}]}, ("secrets",), ["FILES"]),
-        ({"container_name": "w"}, ("container_name",), ["DISCOVERY"]),
-    ],
-)
-def test_a_key_without_its_executor_is_refused(
-    service: dict[str, Any], path: Path, missing: list[str]
-) -> None:
-    """It is refused by the name of the executor, and honoured once that is there."""
-    config = a_config(service)
-    without = AVAILABLE - {Executor[name] for name in missing}
-    [found] = find_unapplied_keys(config, without)
-    assert found.path == ("services", "web", *path)
-    assert found.is_refused
-    assert [each.name for each in found.missing] == missing
-    assert find_unapplied_keys(config, without | set(found.missing)) == []
 
 
 @pytest.mark.parametrize(
@@ -140,16 +65,15 @@ def test_a_key_without_its_executor_is_refused(
     ],
 )
 def test_what_is_carried_out_today(service: dict[str, Any]) -> None:
-    """Keys of the executors that there are, and values that ask for nothing, are not refused."""
+    """Supported keys, and values that ask for nothing, are not refused."""
     top = {"default": {"name": "shop_default", "ipam": {}}}
-    result = project_of(a_config(service, networks=top), available=AVAILABLE)
+    result = project_of(a_config(service, networks=top))
     assert (result.refusals, result.faults, result.problems) == ((), (), ())
 
 
 @pytest.mark.parametrize(
     ("service", "path"),
     [
-        ({"restart": "always"}, "services.web.restart"),
         ({"pre_start": [{"per_replica": True}]}, "services.web.pre_start[0].per_replica"),
         (
             {"volumes": [{"type": "npipe", "source": "a", "target": "/b"}]},
@@ -162,7 +86,7 @@ def test_what_is_carried_out_today(service: dict[str, Any]) -> None:
 )
 def test_the_message_of_a_refusal(service: dict[str, Any], path: str, check_text) -> None:
     """A refusal names the key, the reason and what to do."""
-    [refusal] = project_of(a_config(service), available=AVAILABLE - {Executor.AGENT}).refusals
+    [refusal] = project_of(a_config(service)).refusals
     assert refusal.path == path
     check_text(refusal)
 
@@ -173,7 +97,7 @@ def test_meaningless_keys_are_listed_with_their_reason(check_text) -> None:
         {"attach": False, "cpu_count": 2, "develop": {"watch": []}, "x-mine": 1, "x-dary": 1},
         version="3",
     )
-    result = project_of(config, available=AVAILABLE)
+    result = project_of(config)
     assert result.refusals == ()
     web = ("attach", "cpu_count", "develop", "x-dary")
     assert [each.path for each in result.ignored] == [
@@ -187,7 +111,7 @@ def test_a_key_without_effect_is_told_once(check_text) -> None:
     """One line has its first place and the others, or how many they are."""
     networks = {f"n{number}": {"attachable": True} for number in range(6)}
     few = {"a": {"enable_ipv6": True}, "b": {"enable_ipv6": True}}
-    result = project_of(a_config({}, networks={**networks, **few}), available=AVAILABLE)
+    result = project_of(a_config({}, networks={**networks, **few}))
     assert [each.path for each in result.ignored] == [
         "networks.a.enable_ipv6",
         "networks.n0.attachable",
@@ -211,7 +135,7 @@ def test_a_key_without_effect_is_told_once(check_text) -> None:
 def test_what_protects_is_never_passed_over(options: dict[str, Any], check_text) -> None:
     """An option of a network that protects is refused, with what to write."""
     config = a_config({}, networks={"a": {"driver_opts": {"mtu": "1400", **options}}})
-    [refusal] = project_of(config, available=AVAILABLE).refusals
+    [refusal] = project_of(config).refusals
     assert refusal.path == f"networks.a.driver_opts.{next(iter(options))}"
     check_text(refusal)
 
@@ -235,7 +159,7 @@ def test_other_options_of_a_network_have_no_effect() -> None:
         "com.docker.network.bridge.host_binding_ipv4": "0.0.0.0",  # noqa: S104
     }
     config = a_config({}, networks={"a": {"driver_opts": options}})
-    result = project_of(config, available=AVAILABLE)
+    result = project_of(config)
     assert result.refusals == ()
     assert [each.path for each in result.ignored] == ["networks.a.driver_opts"]
 
@@ -244,29 +168,20 @@ def test_allow_ignored_goes_without_the_refused_keys() -> None:
     """The project is made as if the file did not have them, and they are listed as ignored."""
     config = a_config(
         {
-            "restart": "always",
-            "ports": [{"target": 80, "published": "80"}],
+            "ipc": "container:db",
             "volumes": [
-                {"type": "bind", "source": "/a", "target": "/a"},
+                {"type": "npipe", "source": "a", "target": "/a"},
                 {"type": "tmpfs", "target": "/t"},
             ],
-            "deploy": {"mode": "global"},
         }
     )
-    missing = {Executor.AGENT, Executor.ROUTING, Executor.RECONCILE_GLOBAL, Executor.VOLUMES}
-    result = project_of(config, available=AVAILABLE - missing, allow_ignored=True)
+    result = project_of(config, allow_ignored=True)
     assert (result.refusals, result.faults) == ((), ())
-    assert [each.path for each in result.ignored] == [
-        "services.web.deploy.mode",
-        "services.web.ports[0]",
-        "services.web.restart",
-        "services.web.volumes[0]",
-    ]
-    assert str(result.ignored[2]) == (
-        "services.web.restart: is ignored: it needs AGENT (the node's agent: restarts and hooks)"
+    assert [each.path for each in result.ignored] == ["services.web.ipc", "services.web.volumes[0]"]
+    assert str(result.ignored[1]) == (
+        "services.web.volumes[0]: is ignored: it is for Windows containers"
     )
     [service] = result.project.services
-    assert (service.ports, service.mode.kind) == ((), ServiceModeKind.REPLICATED)
     assert [mount.target for mount in service.task.container.mounts] == ["/t"]
 
 
