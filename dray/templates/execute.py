@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import Final, TypeAlias
+from collections.abc import Iterable, Mapping
+from typing import Final
 
 from dray.templates.functions import (
     FUNCTIONS,
@@ -35,8 +35,6 @@ WORK_MAX: Final = 1_048_576  # characters read and written, and operands at 64 e
 _WORK_PER_CHARACTER: Final = 64  # … and what a longer template may take beyond that
 _OPERAND_WORK: Final = 64
 _ENTRY_WORK: Final = 8
-
-_Getter: TypeAlias = Callable[[], Value]
 
 
 def run(template: Template, given: Value, functions: Mapping[str, Function] | None = None) -> str:

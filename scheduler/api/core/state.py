@@ -230,10 +230,6 @@ class State:
             return record.spec.ports if record else ()
         return self.snapshot.services[slot.service_key].spec.ports
 
-    def slot_states(self, keys: Iterable[ServiceKey]) -> Counter[SlotState]:
-        """Return the number of slots of some services in each state, as `tasks_of` reports them."""
-        return Counter({count.state: count.count for count in self._count_slots(keys)})
-
     def _count_slots(self, keys: Iterable[ServiceKey]) -> tuple[SlotStateCount, ...]:
         return _counts(slot for key in keys for slot in self._slots_to_count(key))
 

@@ -29,11 +29,6 @@ class LocalHealth:
         self.late = 0
 
     @property
-    def score(self) -> int:
-        """Return the score, 0 (well) to its maximum."""
-        return self._score
-
-    @property
     def scale(self) -> int:
         """Return the multiplier for probe timeouts."""
         return 1 + self._score
