@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from dray.errors import InvalidRequest
 from dray.heaps import limit_heaps, trim_heaps
 from dray.log import configure, get_logger
-from dray.settings_apart import SettingsProcess
+from dray.node.settings import NodeSettings
 from dray.tasks import run_until_signal
 
 if TYPE_CHECKING:
@@ -40,10 +40,9 @@ def main(action: str, arguments: Sequence[str]) -> int:
     """
     if action != "run":
         return _run_short_command(action, arguments)
-    reading = SettingsProcess("dray.node.settings", "NodeSettings", arguments)
-    from dray.node.server import Server  # meanwhile
+    settings = NodeSettings.load(arguments)
+    from dray.node.server import Server  # the short commands do without it
 
-    settings = reading.result()
     configure(level=settings.log_level, log_format=settings.log_format)
     limit_heaps()
     trim_heaps()
@@ -53,8 +52,6 @@ def main(action: str, arguments: Sequence[str]) -> int:
 
 def _run_short_command(action: str, arguments: Sequence[str]) -> int:
     """Print the settings, or diagnose the host's network."""
-    from dray.node.settings import NodeSettings
-
     try:
         settings = NodeSettings.load(arguments)
     except InvalidRequest:

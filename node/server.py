@@ -80,13 +80,12 @@ from dray.node.resources.monitor import HostMonitor
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.docker.logins import read_own_login
 from dray.node.runtime.interface import Runtime
+from dray.node.settings import NodeSettings
 from dray.ports import PEER_PORT, STORE_PORT
 from dray.tasks import STOP_GRACE_S, Supervisor, first_of
 
-if TYPE_CHECKING:  # their packages would stay in the daemon's memory
+if TYPE_CHECKING:  # its package would stay in the daemon's memory
     from prometheus_client.registry import Collector
-
-    from dray.node.settings import NodeSettings
 
 __all__ = ["Server"]
 

@@ -11,7 +11,7 @@ from dray.clock import SystemClock
 from dray.heaps import limit_heaps, trim_heaps
 from dray.log import configure, get_logger
 from dray.scheduler.gc_tuning import tune_gc
-from dray.settings_apart import SettingsProcess
+from dray.scheduler.settings import SchedulerSettings
 from dray.tasks import run_until_signal
 
 if TYPE_CHECKING:
@@ -32,16 +32,13 @@ def main(action: str, arguments: Sequence[str]) -> int:
     Raises:
         DrayError: A setting is wrong, or the scheduler cannot go on; the message says what to do.
     """
+    settings = SchedulerSettings.load(arguments)
     if action == "config":
-        from dray.scheduler.settings import SchedulerSettings
-
-        for setting in SchedulerSettings.load(arguments).describe():
+        for setting in settings.describe():
             print(f"{setting.name} = {setting.value}  # {setting.source}")
         return 0
-    loader = SettingsProcess("dray.scheduler.settings", "SchedulerSettings", arguments)
-    from dray.scheduler.server import Server  # imported while the settings load
+    from dray.scheduler.server import Server  # `config` does without it
 
-    settings = loader.result()
     configure(level=settings.log_level, log_format=settings.log_format)
     limit_heaps()
     trim_heaps()

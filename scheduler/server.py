@@ -67,6 +67,7 @@ from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.planning.placement.columns import arrays
 from dray.scheduler.planning.reconcile import TaskIndex
+from dray.scheduler.settings import SchedulerSettings
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import AUTHORITY, content_key
 from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord
@@ -90,10 +91,8 @@ from dray.tls import (
 )
 from dray.views import RoundStatus, ServiceScaling
 
-if TYPE_CHECKING:  # their packages would stay in the daemon's memory
+if TYPE_CHECKING:  # its package would stay in the daemon's memory
     from prometheus_client.registry import Collector
-
-    from dray.scheduler.settings import SchedulerSettings
 
 __all__ = ["Server"]
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Sequence
 
-    from dray.settings_apart import SettingsProcess
+    from dray.node.settings import NodeSettings
 
 __all__ = ["add_arguments", "run"]
 
@@ -57,11 +57,11 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.docker_api.listening import listen_on_unix_socket
 
     if given.listeners:
-        from dray.settings_apart import SettingsProcess
+        from dray.node.settings import NodeSettings
 
         # With an external etcd the settings are environment variables, and the file may not exist.
         words = ("--config", str(given.config)) if given.config and given.config.is_file() else ()
-        settings = SettingsProcess("dray.node.settings", "NodeSettings", words)
+        settings = NodeSettings.load(words)
         return asyncio.run(_serve_node_sockets(given.listeners, settings, context))
     engine = Path(given.docker_host.removeprefix("unix://"))
     if not given.docker_host.startswith("unix://") or not engine.is_absolute():
@@ -107,7 +107,7 @@ async def _serve(
 
 
 async def _serve_node_sockets(
-    numbers: Sequence[int], settings: SettingsProcess, context: Context
+    numbers: Sequence[int], settings: NodeSettings, context: Context
 ) -> ExitCode:
     """Serve the node's sockets, which outlive this process, until they are idle."""
     import asyncio
@@ -121,8 +121,7 @@ async def _serve_node_sockets(
     _cancel_on_signals()
     listeners = inherit_sockets(numbers)
     try:
-        node_settings = await asyncio.to_thread(settings.result)
-        machine = await asyncio.to_thread(Machine, context, node_settings)
+        machine = await asyncio.to_thread(Machine, context, settings)
         await NodeDockerApi(machine.connector, Engine(str(machine.engine)), SystemClock()).serve(
             listeners
         )

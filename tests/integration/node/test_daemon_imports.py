@@ -8,7 +8,6 @@ import sys
 
 import pytest
 
-SETTINGS = {"pydantic", "pydantic_settings"}  # read in a process of their own
 ON_REQUEST = {"prometheus_client", "grpc_reflection.v1alpha"}
 UNUSED = {"rich", "pygments"}  # structlog would load them
 
@@ -18,7 +17,7 @@ UNUSED = {"rich", "pygments"}  # structlog would load them
     [
         ("dray.node.server", {"cryptography.x509", "numpy"}),  # a certificate is read once
         ("dray.scheduler.server", {"numpy"}),  # only the leader plans
-        ("dray.node.dns.child", {"cryptography", "google.protobuf", "grpc"}),
+        ("dray.node.dns.child", {"cryptography", "google.protobuf", "grpc", "psutil", "pydantic"}),
     ],
 )
 def test_a_daemon_does_without(server: str, without: set[str]) -> None:
@@ -26,4 +25,4 @@ def test_a_daemon_does_without(server: str, without: set[str]) -> None:
     code = f"import json, sys, {server}\nfrom dray.log import configure\nconfigure()\n"
     code += "print(json.dumps(sorted(sys.modules)))"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert not {*json.loads(done.stdout)} & {*without, *SETTINGS, *ON_REQUEST, *UNUSED}
+    assert not {*json.loads(done.stdout)} & {*without, *ON_REQUEST, *UNUSED}

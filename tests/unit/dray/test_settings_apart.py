@@ -1,9 +1,7 @@
-"""Settings that a child process reads: the same values, errors and ends, without pydantic."""
+"""The deprecated `SettingsProcess` gives the same values, errors and exits as `load`."""
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from typing import Any
 
 import pytest
@@ -21,7 +19,7 @@ NEEDED: dict[type[DaemonSettings], tuple[str, str]] = {
 
 
 def read(kind: type[DaemonSettings], *flags: str) -> Any:
-    """Return the settings that a child reads."""
+    """Return the settings through the deprecated class."""
     return SettingsProcess(kind.__module__, kind.__name__, flags).result()
 
 
@@ -55,15 +53,8 @@ def test_what_is_wrong_with_them_is_raised_here() -> None:
 
 
 def test_help_that_was_asked_for_ends_the_daemon(capfd: pytest.CaptureFixture[str]) -> None:
-    """The child prints it, once."""
+    """It is printed once."""
     with pytest.raises(SystemExit) as found:
         read(NodeSettings, "--help")
     assert found.value.code == 0
     assert capfd.readouterr().out.count("usage:") == 1
-
-
-def test_the_daemons_run_without_pydantic() -> None:
-    """Nothing that they import needs it."""
-    code = "import sys, dray.scheduler.server, dray.node.server; print('pydantic' in sys.modules)"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    assert done.stdout == "False\n"
