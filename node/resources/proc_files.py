@@ -1,4 +1,8 @@
-"""Reads host and container resource counters from /proc and the cgroup file system."""
+"""Reads the resource counters of the host and of its containers.
+
+psutil reads the host's CPUs, memory and processes. It has no pressure stall information, inode
+counts, cgroup counters or counters of another network namespace, so those are read here.
+"""
 
 from __future__ import annotations
 
@@ -8,6 +12,8 @@ import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+
+import psutil
 
 from dray.etcd_disk import is_etcd_disk_full
 from dray.node.resources.core.capacity import DiskReading, HostReading
@@ -31,7 +37,6 @@ _CGROUPS: Final = Path("/sys/fs/cgroup")
 _CONTAINERD_CONFIG: Final = Path("/etc/containerd/config.toml")
 _CONTAINERD_DIRECTORY: Final = "/var/lib/containerd"
 _NANOSECONDS: Final = 1_000_000_000
-_TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 
 
 def read_host_counters(engine_data: str, at_s: float) -> HostReading:
@@ -41,17 +46,16 @@ def read_host_counters(engine_data: str, at_s: float) -> HostReading:
         engine_data: Folder of Docker's data; empty: not known, the root file system is read.
         at_s: Now, monotonic.
     """
-    memory = dict(line.split(":", 1) for line in _read_text("/proc/meminfo").splitlines())
-    total, available = (_parse_kib(memory.get(name, "")) for name in ("MemTotal", "MemAvailable"))
-    times = [int(word) for word in _read_text("/proc/stat").partition("\n")[0].split()[1:9]]
-    user, nice, system, _idle, _io_wait, irq, soft_irq, steal = times  # `user` includes guests
+    memory, times = psutil.virtual_memory(), psutil.cpu_times()
+    # `user` and `nice` include the time of guests.
+    busy_s = times.user + times.nice + times.system + times.irq + times.softirq + times.steal
     return HostReading(
         at_s=at_s,
-        cpus=os.cpu_count() or 1,
-        cpu_busy_s=(user + nice + system + irq + soft_irq + steal) / _TICKS_PER_S,
-        memory_total_bytes=total,
-        memory_available_bytes=available,
-        pids=sum(name.isdecimal() for name in os.listdir("/proc")),
+        cpus=psutil.cpu_count() or 1,
+        cpu_busy_s=busy_s,
+        memory_total_bytes=memory.total,
+        memory_available_bytes=memory.available,
+        pids=len(psutil.pids()),
         pids_max=int(_read_text("/proc/sys/kernel/pid_max") or "32768"),
         engine_disk=read_disk(engine_data or "/"),
         cpu_pressure_millis=_read_pressure("cpu"),
@@ -89,11 +93,6 @@ def containerd_folder(config: Path = _CONTAINERD_CONFIG) -> str:
     except (OSError, ValueError):
         root = None
     return root if isinstance(root, str) and root else _CONTAINERD_DIRECTORY
-
-
-def _parse_kib(text: str) -> int:
-    """Return the bytes of a line such as "  8 kB"; 0 without one."""
-    return int(text.split()[0]) * 1024 if text.strip() else 0
 
 
 def _read_pressure(what: str) -> int:

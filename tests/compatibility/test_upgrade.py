@@ -26,10 +26,7 @@ FORMAT_1: Final = "3e6b784"
 FORMAT_1_LATER: Final = "6a298c4b"  # the same format, with more kinds of records
 LIMIT_S: Final = 90.0
 # What nodes of format 1 needed and later ones do not: hosts have the packages of today.
-OLD_PACKAGES: Final = (
-    *("docker", "requests", "urllib3", "certifi", "charset_normalizer", "idna"),
-    "psutil",
-)
+OLD_PACKAGES: Final = ("docker", "requests", "urllib3", "certifi", "charset_normalizer", "idna")
 
 LISTINGS: Final = (
     ("ls",),

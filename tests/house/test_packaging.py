@@ -160,9 +160,9 @@ def _requires(name: str) -> tuple[str, ...]:
     ("extras", "present", "absent"),
     [
         (set(), {"grpcio", "protobuf"}, {"docker", "numpy", "psutil", "structlog"}),
-        ({"node"}, {"dnspython"}, {"docker", "numpy", "psutil"}),
+        ({"node"}, {"dnspython", "psutil"}, {"docker", "numpy"}),
         ({"scheduler"}, {"numpy", "structlog"}, {"docker", "dnspython"}),
-        ({"all"}, {"numpy", "structlog", "dnspython"}, {"docker", "psutil"}),
+        ({"all"}, {"numpy", "structlog", "dnspython", "psutil"}, {"docker"}),
     ],
     ids=["client", "node", "scheduler", "all"],
 )
