@@ -1,6 +1,6 @@
 """Merges one Compose tree over another, by the specification's override rules.
 
-Mappings merge by key, lists are concatenated and scalars are replaced; the tables below hold the
+Mappings merge by key, lists are concatenated and scalars are replaced; `schema.keys` marks the
 exceptions. `deduplicate_lists` then removes list items that a later item overrides.
 """
 
@@ -12,6 +12,8 @@ from typing import Any, Final, TypeAlias
 from dray.compose.canonical.short_syntax import ShortSyntaxError, parse_volume
 from dray.compose.parse.scalars import scalar_text
 from dray.compose.parse.tree import Keys, Map, Mark, Problems, Seq, set_marks
+from dray.compose.schema.keys import find_type, walk_types
+from dray.compose.schema.value_types import ItemKey, MergeRule
 
 __all__ = [
     "deduplicate_lists",
@@ -177,47 +179,21 @@ def _merge_pools(base: _Operand, over: _Operand, path: Keys, problems: Problems)
 
 
 _STARTED: Final = {"condition": "service_started", "required": True}
-_SERVICE_RULES: Final[dict[tuple[str, ...], _Rule]] = {
-    ("annotations",): _concatenate,
-    ("build",): _merge_build,
-    ("build", "additional_contexts"): _concatenate,
-    ("build", "args"): _concatenate,
-    ("build", "extra_hosts"): _concatenate_unique,
-    ("build", "labels"): _concatenate,
-    ("command",): _replace,
-    ("depends_on",): _by_name(_STARTED),
-    ("deploy", "labels"): _concatenate,
-    ("dns",): _concatenate,
-    ("dns_opt",): _concatenate,
-    ("dns_search",): _concatenate,
-    ("entrypoint",): _replace,
-    ("env_file",): _concatenate,
-    ("environment",): _concatenate,
-    ("extra_hosts",): _concatenate_unique,
-    ("healthcheck", "test"): _replace,
-    ("label_file",): _concatenate,
-    ("labels",): _concatenate,
-    ("logging",): _merge_logging,
-    ("models",): _by_name(None),
-    ("networks",): _by_name(None),
-    ("sysctls",): _concatenate,
-    ("tmpfs",): _concatenate,
-}
-_RULES: Final[dict[tuple[str, ...], _Rule]] = {
-    ("networks", "ipam", "config"): _merge_pools,
-    ("networks", "labels"): _concatenate,
-    ("volumes", "labels"): _concatenate,
+_RULES: Final[dict[MergeRule, _Rule]] = {
+    "replace": _replace,
+    "concatenate": _concatenate,
+    "concatenate unique": _concatenate_unique,
+    "by name": _by_name(None),
+    "dependencies": _by_name(_STARTED),
+    "build": _merge_build,
+    "logging": _merge_logging,
+    "pools": _merge_pools,
 }
 
 
 def _rule_at(path: Keys) -> _Rule | None:
-    if len(path) < 3:
-        return None
-    if path[0] == "services":
-        if len(path) == 4 and path[2] == "ulimits":
-            return _replace
-        return _SERVICE_RULES.get(tuple(map(str, path[2:])))
-    return _RULES.get((str(path[0]), *map(str, path[2:])))
+    kind = find_type(path)
+    return None if kind is None or kind.merge is None else _RULES[kind.merge]
 
 
 def reset(tree: Any, paths: list[Keys]) -> None:
@@ -284,62 +260,43 @@ def _by_text(item: Any) -> object:
     return scalar_text(item) if not isinstance(item, Map | Seq) else None
 
 
-_SERVICE_LISTS: Final[dict[tuple[str, ...], Callable[[Any], object]]] = {
-    ("annotations",): _by_key,
-    ("build", "additional_contexts"): _by_key,
-    ("build", "args"): _by_key,
-    ("build", "labels"): _by_key,
-    ("build", "tags"): _by_key,
-    ("cap_add",): _by_key,
-    ("cap_drop",): _by_key,
-    ("configs",): _by_mount(""),
-    ("deploy", "labels"): _by_key,
-    ("devices",): _by_device_target,
-    ("dns",): _by_key,
-    ("dns_opt",): _by_key,
-    ("dns_search",): _by_key,
-    ("env_file",): _by_path,
-    ("environment",): _by_key,
-    ("expose",): _by_text,
-    ("labels",): _by_key,
-    ("links",): _by_key,
-    ("ports",): _by_port,
-    ("profiles",): _by_key,
-    ("secrets",): _by_mount("/run/secrets"),
-    ("sysctls",): _by_key,
-    ("tmpfs",): _by_key,
-    ("volumes",): _by_target,
+_ITEM_KEYS: Final[dict[ItemKey, Callable[[Any], object]]] = {
+    "key": _by_key,
+    "text": _by_text,
+    "path": _by_path,
+    "port": _by_port,
+    "volume": _by_target,
+    "device": _by_device_target,
+    "config": _by_mount(""),
+    "secret": _by_mount("/run/secrets"),
 }
-_NETWORK_OF_SERVICE_LISTS: Final = ("aliases", "link_local_ips")
-_NETWORK_LISTS: Final = (("labels",), ("ipam", "options"))
+_LISTS: Final = {path: _ITEM_KEYS[kind.item_key] for path, kind in walk_types() if kind.item_key}
+_SERVICE_LISTS: Final = {path[2:]: key for path, key in _LISTS.items() if path[0] == "services"}
 
 
 def deduplicate_lists(tree: Map) -> None:
     """Deduplicate lists: a later item replaces an earlier one with the same key."""
-    services = tree.get("services")
-    for service in services.values() if isinstance(services, Map) else ():
-        if isinstance(service, Map):
-            deduplicate_service_lists(service)
-    networks = tree.get("networks")
-    for network in networks.values() if isinstance(networks, Map) else ():
-        for path in _NETWORK_LISTS:
-            _deduplicate_at(network, path, _by_key)
+    for path, key in _LISTS.items():
+        _deduplicate_at(tree, path, key)
 
 
 def deduplicate_service_lists(service: Map) -> None:
     """Deduplicate the lists of one service."""
     for path, key in _SERVICE_LISTS.items():
-        if path[0] in service:
-            _deduplicate_at(service, path, key)
-    networks = service.get("networks")
-    for network in networks.values() if isinstance(networks, Map) else ():
-        for name in _NETWORK_OF_SERVICE_LISTS:
-            _deduplicate_at(network, (name,), _by_key)
+        _deduplicate_at(service, path, key)
 
 
 def _deduplicate_at(holder: Any, path: tuple[str, ...], key: Callable[[Any], object]) -> None:
-    for part in path:
-        holder = holder.get(part) if isinstance(holder, Map) else None
+    """Deduplicate the lists at a path, in which `*` stands for every name."""
+    if not path:
+        _deduplicate(holder, key)
+    elif isinstance(holder, Map):
+        for child in holder.values() if path[0] == "*" else [holder.get(path[0])]:
+            if child is not None:
+                _deduplicate_at(child, path[1:], key)
+
+
+def _deduplicate(holder: Any, key: Callable[[Any], object]) -> None:
     if not isinstance(holder, Seq) or len(holder) < 2:
         return
     positions: dict[object, int] = {}

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from dray.compose.parse.tree import Keys, Map, Mark, Problems, Seq
+from dray.compose.schema.keys import walk_types
 
 __all__ = [
     "InterpolationError",
@@ -189,43 +190,18 @@ _EXPECTED: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
     "boolean": (boolean_of, "true or false"),
 }
 
-_SERVICE_CASTS: Final = {
-    "integer": (
-        "cpu_count cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares oom_score_adj "
-        "pids_limit scale deploy.replicas deploy.update_config.parallelism "
-        "deploy.rollback_config.parallelism deploy.restart_policy.max_attempts "
-        "deploy.placement.max_replicas_per_node healthcheck.retries ports.*.target ulimits.* "
-        "ulimits.*.hard ulimits.*.soft"
-    ),
-    "float": (
-        "cpu_percent cpus deploy.update_config.max_failure_ratio "
-        "deploy.rollback_config.max_failure_ratio"
-    ),
-    "boolean": (
-        "init depends_on.*.required depends_on.*.restart healthcheck.disable oom_kill_disable "
-        "privileged read_only stdin_open tty volumes.*.read_only volumes.*.volume.nocopy"
-    ),
-}
-_OTHER_CASTS: Final = (
-    "networks.*.external networks.*.internal networks.*.attachable networks.*.enable_ipv4 "
-    "networks.*.enable_ipv6 volumes.*.external secrets.*.external configs.*.external"
-)
-
 _Casts = dict[str, Any]
 
 
 def _cast_tree() -> _Casts:
     """Return the casts as nested mappings: key, `*` for any key or item, "" for the cast here."""
-    paths = {
-        f"services.*.{path}": kind for kind, text in _SERVICE_CASTS.items() for path in text.split()
-    }
-    paths |= dict.fromkeys(_OTHER_CASTS.split(), "boolean")
     root: _Casts = {}
-    for path, kind in paths.items():
-        node = root
-        for part in path.split("."):
-            node = node.setdefault(part, {})
-        node[""] = kind
+    for path, kind in walk_types():
+        if kind.cast is not None:
+            node = root
+            for part in path:
+                node = node.setdefault(part, {})
+            node[""] = kind.cast
     return root
 
 

@@ -1,26 +1,44 @@
-"""Lists the keys of the Compose Specification, with the values that each accepts.
+"""Lists the keys of the Compose Specification: their values, merge rules and support status.
 
-Structural validation, short syntax expansion, canonical output and the key support table all use
-this table. A path pattern looks like "services.*.ports[].target": `*` is a user-defined name, `[]`
-the items of a list.
+Interpolation, merging, structural validation, canonical output, the support check, the JSON Schema
+and the manual all read this table. A key is supported unless it is marked `ignored` or `refused`.
+A path pattern looks like "services.*.ports[].target": `*` is a user-defined name, `[]` the items of
+a list.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.schema.value_types import ValueType, either, list_of, map_of, record, scalar
+from dray.compose.schema.value_types import (
+    ValueType,
+    either,
+    ignored,
+    list_of,
+    map_of,
+    noted,
+    record,
+    refused,
+    scalar,
+)
 
-__all__ = ["COMPOSE", "ValueType", "key_paths"]
+__all__ = ["COMPOSE", "WINDOWS_ONLY", "ValueType", "find_type", "key_paths", "walk_types"]
+
+WINDOWS_ONLY: Final = "it is for Windows containers"
+_ONE_INTERFACE: Final = "a container has one interface, on dray's network"
+_OWN_NETWORK: Final = "every network is dray's own"
+_SUBNETS: Final = "addresses are of the cluster's range, but for `ipv4_address`"
+_IPV4: Final = "networks have IPv4 only"
 
 _TEXT = scalar("text")
 _NULL = ValueType(("null",))
 _FLAG = scalar("boolean", "text", form="flag")
 _MAYBE_FLAG = replace(_FLAG, keep=True)
+_CAST_FLAG = replace(_FLAG, cast="boolean")
 _PURE_FLAG = scalar("boolean", form="flag")
-_NUMBER = scalar("number", "text", form="integer")
+_CAST_NUMBER = scalar("number", "text", form="integer", cast="integer")
 _INTEGER = scalar("integer", "text", form="integer")
 _MAYBE_INTEGER = replace(_INTEGER, keep=True)
 _MAYBE_COUNT = scalar("integer", "text", form="count", keep=True)
@@ -31,6 +49,7 @@ _DURATION = scalar("text", form="duration")
 _MAYBE_DURATION = replace(_DURATION, keep=True)
 _TEXTS = list_of(_TEXT)
 _UNIQUE_TEXTS = list_of(_TEXT, unique=True)
+_NAMES = replace(_UNIQUE_TEXTS, item_key="key")
 _TEXT_OR_TEXTS = either(_TEXT, _UNIQUE_TEXTS, form="texts")
 _ANYTHING = scalar("text", "number", "boolean", "null", form="")
 _PAIRS_BASE = either(map_of(_ANYTHING), _UNIQUE_TEXTS)
@@ -39,34 +58,48 @@ _VARIABLES = replace(_PAIRS_BASE, form="variables")
 _PAIRS = replace(_PAIRS_BASE, form="pairs")
 _OPTIONS = map_of(scalar("text", "number", form=""), form="options")
 _COMMAND = either(_NULL, _TEXT, _TEXTS, form="command")
-_HOSTS = either(map_of(either(_TEXT, _TEXTS)), _UNIQUE_TEXTS, form="hosts")
-_EXTERNAL = either(scalar("boolean", "text"), record({"name": _TEXT}), form="flag")
+_HOSTS = replace(
+    either(map_of(either(_TEXT, _TEXTS)), _UNIQUE_TEXTS, form="hosts"), merge="concatenate unique"
+)
+_EXTERNAL = replace(
+    either(scalar("boolean", "text"), record({"name": noted(_TEXT, "older form")}), form="flag"),
+    cast="boolean",
+)
 _ORDER = scalar("text", choices=("start-first", "stop-first"))
 
-_ULIMIT = either(
-    scalar("integer", "text"),
-    record({"hard": _INTEGER, "soft": _INTEGER}, "soft", "hard"),
-    form="ulimit",
-)
-_ULIMITS = map_of(replace(_ULIMIT, keep=True))
-_FILE_MOUNTS = list_of(
-    either(
-        _TEXT,
-        record(
-            {
-                "source": _TEXT,
-                "target": _TEXT,
-                "uid": _TEXT,
-                "gid": _TEXT,
-                "mode": scalar("number", "text", form="mode", keep=True),
-            }
-        ),
-    )
-)
+
+def _merged_by_key(kind: ValueType) -> ValueType:
+    """Mark `KEY=value` items that a later file adds to, or replaces by key."""
+    return replace(kind, merge="concatenate", item_key="key")
+
+
+def _refused_models(kind: ValueType) -> ValueType:
+    return refused(kind, "dray does not run models", "run the model as a service")
+
+
+def _ulimit(bound: ValueType) -> ValueType:
+    bounds = record({"hard": bound, "soft": bound}, "soft", "hard")
+    return replace(either(scalar("integer", "text"), bounds, form="ulimit"), keep=True)
+
+
+def _file_mounts(owner_fields: Mapping[str, ValueType]) -> ValueType:
+    return list_of(either(_TEXT, record({"source": _TEXT, "target": _TEXT, **owner_fields})))
+
+
+_OWNER_FIELDS = {
+    "uid": _TEXT,
+    "gid": _TEXT,
+    "mode": scalar("number", "text", form="mode", keep=True),
+}
+_FILE_MOUNTS = _file_mounts(_OWNER_FIELDS)
+_BUILD_SECRET_OWNER = {
+    name: ignored(kind, "the Dockerfile's own mount says who may read it")
+    for name, kind in _OWNER_FIELDS.items()
+}
 _DEVICE_FIELDS = {
     "capabilities": _UNIQUE_TEXTS,
     "count": scalar("text", "integer", form="device count"),
-    "device_ids": _UNIQUE_TEXTS,
+    "device_ids": noted(_UNIQUE_TEXTS, "as many GPUs as it names; dray chooses which"),
     "driver": _TEXT,
     "options": _PAIRS,
 }
@@ -79,7 +112,17 @@ _HOOK_FIELDS = {
 }
 _HOOK = record(_HOOK_FIELDS, "command", always=("command",))
 _PRE_START_HOOK = record(
-    {**_HOOK_FIELDS, "image": _TEXT, "per_replica": _FLAG}, always=("command",)
+    {
+        **_HOOK_FIELDS,
+        "image": _TEXT,
+        "per_replica": refused(
+            _FLAG,
+            "it runs once for the service, as in Docker Compose",
+            "remove it",
+            neutral=(False,),
+        ),
+    },
+    always=("command",),
 )
 
 _BUILD = either(
@@ -90,14 +133,14 @@ _BUILD = either(
             "dockerfile": _TEXT,
             "dockerfile_inline": _TEXT,
             "entitlements": _TEXTS,
-            "args": _VARIABLES,
+            "args": _merged_by_key(_VARIABLES),
             "ssh": replace(_PAIRS_BASE, form="ssh"),
-            "labels": _LABELS,
+            "labels": _merged_by_key(_LABELS),
             "cache_from": _TEXTS,
             "cache_to": _TEXTS,
             "no_cache": _FLAG,
             "no_cache_filter": _TEXT_OR_TEXTS,
-            "additional_contexts": _PAIRS,
+            "additional_contexts": _merged_by_key(_PAIRS),
             "network": _TEXT,
             "provenance": scalar("text", "boolean"),
             "sbom": scalar("text", "boolean"),
@@ -107,9 +150,9 @@ _BUILD = either(
             "extra_hosts": _HOSTS,
             "isolation": _TEXT,
             "privileged": _FLAG,
-            "secrets": _FILE_MOUNTS,
-            "tags": _TEXTS,
-            "ulimits": _ULIMITS,
+            "secrets": _file_mounts(_BUILD_SECRET_OWNER),
+            "tags": replace(_TEXTS, item_key="key"),
+            "ulimits": map_of(_ulimit(_INTEGER)),
             "platforms": _TEXTS,
         }
     ),
@@ -138,12 +181,12 @@ _BLKIO = record(
 
 _UPDATE = record(
     {
-        "parallelism": _MAYBE_COUNT,
+        "parallelism": replace(_MAYBE_COUNT, cast="integer"),
         "delay": _DURATION,
         "failure_action": _TEXT,
         "monitor": _DURATION,
-        "max_failure_ratio": scalar("number", "text", form="float"),
-        "order": _ORDER,
+        "max_failure_ratio": scalar("number", "text", form="float", cast="float"),
+        "order": noted(_ORDER, "`start-first` with a port in `mode: host` is `stop-first`"),
     }
 )
 _DEVICES = list_of(record(_DEVICE_FIELDS, "capabilities"))
@@ -165,8 +208,8 @@ _DEPLOY = either(
         {
             "mode": _TEXT,
             "endpoint_mode": _TEXT,
-            "replicas": _MAYBE_INTEGER,
-            "labels": _LABELS,
+            "replicas": replace(_MAYBE_INTEGER, cast="integer"),
+            "labels": _merged_by_key(_LABELS),
             "rollback_config": _UPDATE,
             "update_config": _UPDATE,
             "resources": record(
@@ -188,15 +231,17 @@ _DEPLOY = either(
                 {
                     "condition": _TEXT,
                     "delay": _MAYBE_DURATION,
-                    "max_attempts": _MAYBE_COUNT,
+                    "max_attempts": replace(_MAYBE_COUNT, cast="integer"),
                     "window": _MAYBE_DURATION,
                 }
             ),
             "placement": record(
                 {
-                    "constraints": _TEXTS,
+                    "constraints": noted(
+                        _TEXTS, "as in Docker Swarm: `node.role`, `node.labels.NAME`, `node.ip` …"
+                    ),
                     "preferences": list_of(record({"spread": _TEXT})),
-                    "max_replicas_per_node": _COUNT,
+                    "max_replicas_per_node": replace(_COUNT, cast="integer"),
                 }
             ),
         },
@@ -234,10 +279,10 @@ _DEVELOP = either(
 
 _HEALTHCHECK = record(
     {
-        "disable": _FLAG,
+        "disable": _CAST_FLAG,
         "interval": _MAYBE_DURATION,
-        "retries": scalar("number", "text", form="count", keep=True),
-        "test": either(_TEXT, _TEXTS, form="test"),
+        "retries": scalar("number", "text", form="count", keep=True, cast="integer"),
+        "test": replace(either(_TEXT, _TEXTS, form="test"), merge="replace"),
         "timeout": _MAYBE_DURATION,
         "start_period": _MAYBE_DURATION,
         "start_interval": _MAYBE_DURATION,
@@ -249,8 +294,8 @@ _DEPENDS_ON = either(
     map_of(
         record(
             {
-                "restart": _FLAG,
-                "required": replace(_PURE_FLAG, keep=True),
+                "restart": _CAST_FLAG,
+                "required": replace(_PURE_FLAG, keep=True, cast="boolean"),
                 "condition": scalar(
                     "text",
                     choices=(
@@ -272,15 +317,17 @@ _SERVICE_NETWORKS = either(
         either(
             record(
                 {
-                    "aliases": _UNIQUE_TEXTS,
-                    "interface_name": _TEXT,
-                    "ipv4_address": _TEXT,
-                    "ipv6_address": _TEXT,
-                    "link_local_ips": _UNIQUE_TEXTS,
+                    "aliases": _NAMES,
+                    "interface_name": ignored(_TEXT, _ONE_INTERFACE),
+                    "ipv4_address": noted(
+                        _TEXT, "reaches the container, whose own interface has another address"
+                    ),
+                    "ipv6_address": ignored(_TEXT, _IPV4),
+                    "link_local_ips": ignored(_NAMES, _ONE_INTERFACE),
                     "mac_address": _TEXT,
-                    "driver_opts": _OPTIONS,
-                    "priority": scalar("number", form="integer"),
-                    "gw_priority": scalar("number", form="integer"),
+                    "driver_opts": ignored(_OPTIONS, _OWN_NETWORK),
+                    "priority": ignored(scalar("number", form="integer"), _ONE_INTERFACE),
+                    "gw_priority": ignored(scalar("number", form="integer"), _ONE_INTERFACE),
                 }
             ),
             _NULL,
@@ -302,14 +349,15 @@ _PORTS = ValueType(
                 "name": _TEXT,
                 "mode": _TEXT,
                 "host_ip": _TEXT,
-                "target": scalar("integer", "text", form="count"),
+                "target": scalar("integer", "text", form="count", cast="integer"),
                 "published": scalar("text", "integer"),
                 "protocol": _TEXT,
-                "app_protocol": _TEXT,
+                "app_protocol": noted(_TEXT, "shown only"),
             }
         ),
     ),
     unique=True,
+    item_key="port",
 )
 
 _VOLUMES_OF_SERVICE = list_of(
@@ -322,8 +370,8 @@ _VOLUMES_OF_SERVICE = list_of(
                 ),
                 "source": _TEXT,
                 "target": _TEXT,
-                "read_only": _FLAG,
-                "consistency": _TEXT,
+                "read_only": _CAST_FLAG,
+                "consistency": ignored(_TEXT, "Docker on Linux has one consistency"),
                 "bind": record(
                     {
                         "propagation": _TEXT,
@@ -334,7 +382,7 @@ _VOLUMES_OF_SERVICE = list_of(
                         "selinux": scalar("text", choices=("z", "Z")),
                     }
                 ),
-                "volume": record({"labels": _PAIRS, "nocopy": _FLAG, "subpath": _TEXT}),
+                "volume": record({"labels": _PAIRS, "nocopy": _CAST_FLAG, "subpath": _TEXT}),
                 "tmpfs": record(
                     {
                         "size": scalar("integer", "text", form="bytes", minimum=0),
@@ -378,49 +426,72 @@ _PROVIDER = record(
 
 _SERVICE = record(
     {
-        "annotations": _PAIRS,
-        "attach": _MAYBE_FLAG,
+        "annotations": _merged_by_key(_PAIRS),
+        "attach": ignored(_MAYBE_FLAG, "`dray up` follows no logs; `dray logs` does"),
         "blkio_config": _BLKIO,
-        "build": _BUILD,
-        "cap_add": _UNIQUE_TEXTS,
-        "cap_drop": _UNIQUE_TEXTS,
+        "build": replace(_BUILD, merge="build"),
+        "cap_add": _NAMES,
+        "cap_drop": _NAMES,
         "cgroup": scalar("text", choices=("host", "private")),
         "cgroup_parent": _TEXT,
-        "command": replace(_COMMAND, keep=True),
-        "configs": _FILE_MOUNTS,
-        "container_name": scalar("text", pattern="[a-zA-Z0-9][a-zA-Z0-9_.-]+"),
-        "cpu_count": scalar("text", "integer", form="integer", minimum=0),
-        "cpu_percent": scalar("text", "integer", form="float", minimum=0, maximum=100),
-        "cpu_period": _NUMBER,
-        "cpu_quota": _NUMBER,
-        "cpu_rt_period": _NUMBER,
-        "cpu_rt_runtime": _NUMBER,
-        "cpu_shares": _NUMBER,
-        "cpus": _CPUS,
-        "cpuset": _TEXT,
-        "credential_spec": record({"config": _TEXT, "file": _TEXT, "registry": _TEXT}),
-        "depends_on": _DEPENDS_ON,
-        "deploy": _DEPLOY,
-        "develop": _DEVELOP,
-        "device_cgroup_rules": _UNIQUE_TEXTS,
-        "devices": list_of(
-            either(
-                _TEXT,
-                record({"source": _TEXT, "target": _TEXT, "permissions": _TEXT}, "source"),
-            )
+        "command": replace(_COMMAND, keep=True, merge="replace"),
+        "configs": replace(_FILE_MOUNTS, item_key="config"),
+        "container_name": noted(
+            scalar("text", pattern="[a-zA-Z0-9][a-zA-Z0-9_.-]+"),
+            "a further name of the service in DNS",
         ),
-        "dns": _TEXT_OR_TEXTS,
-        "dns_opt": _UNIQUE_TEXTS,
-        "dns_search": _TEXT_OR_TEXTS,
+        "cpu_count": ignored(
+            scalar("text", "integer", form="integer", minimum=0, cast="integer"),
+            f"{WINDOWS_ONLY}; cpus: is for all",
+        ),
+        "cpu_percent": ignored(
+            scalar("text", "integer", form="float", minimum=0, maximum=100, cast="float"),
+            f"{WINDOWS_ONLY}; cpus: is for all",
+        ),
+        "cpu_period": _CAST_NUMBER,
+        "cpu_quota": _CAST_NUMBER,
+        "cpu_rt_period": _CAST_NUMBER,
+        "cpu_rt_runtime": _CAST_NUMBER,
+        "cpu_shares": _CAST_NUMBER,
+        "cpus": replace(_CPUS, cast="float"),
+        "cpuset": _TEXT,
+        "credential_spec": refused(
+            record({"config": _TEXT, "file": _TEXT, "registry": _TEXT}), WINDOWS_ONLY, "remove it"
+        ),
+        "depends_on": replace(_DEPENDS_ON, merge="dependencies"),
+        "deploy": _DEPLOY,
+        "develop": ignored(_DEVELOP, "only `dray watch` and `dray up --watch` read it"),
+        "device_cgroup_rules": _UNIQUE_TEXTS,
+        "devices": replace(
+            list_of(
+                either(
+                    _TEXT,
+                    record({"source": _TEXT, "target": _TEXT, "permissions": _TEXT}, "source"),
+                )
+            ),
+            item_key="device",
+        ),
+        "dns": _merged_by_key(_TEXT_OR_TEXTS),
+        "dns_opt": _merged_by_key(_UNIQUE_TEXTS),
+        "dns_search": _merged_by_key(_TEXT_OR_TEXTS),
         "domainname": _TEXT,
-        "entrypoint": replace(_COMMAND, keep=True),
-        "env_file": _ENV_FILE,
-        "environment": _VARIABLES,
-        "expose": list_of(scalar("text", "number"), unique=True),
+        "entrypoint": replace(_COMMAND, keep=True, merge="replace"),
+        "env_file": noted(
+            replace(_ENV_FILE, merge="concatenate", item_key="path"), "`environment` wins"
+        ),
+        "environment": _merged_by_key(_VARIABLES),
+        "expose": noted(
+            replace(list_of(scalar("text", "number"), unique=True), item_key="text"),
+            "in a network, every port is reachable",
+        ),
         "extends": either(
             _TEXT, record({"service": _TEXT, "file": _TEXT}, "service", extensions=False)
         ),
-        "external_links": _UNIQUE_TEXTS,
+        "external_links": refused(
+            _UNIQUE_TEXTS,
+            "a container that dray does not run has no name in the cluster",
+            "share an external network with its service",
+        ),
         "extra_hosts": _HOSTS,
         "gpus": either(
             scalar("text", choices=("all",)), list_of(record({**_DEVICE_FIELDS}, form="open"))
@@ -428,66 +499,84 @@ _SERVICE = record(
         "group_add": list_of(scalar("text", "number"), unique=True),
         "healthcheck": _HEALTHCHECK,
         "hostname": _TEXT,
-        "image": _TEXT,
-        "init": _MAYBE_FLAG,
+        "image": noted(_TEXT, "by default what `dray up` builds"),
+        "init": replace(_MAYBE_FLAG, cast="boolean"),
         "ipc": _TEXT,
-        "isolation": _TEXT,
-        "label_file": either(_TEXT, _TEXTS, form="texts"),
-        "labels": _LABELS,
-        "links": _UNIQUE_TEXTS,
-        "logging": record(
-            {
-                "driver": _TEXT,
-                "options": map_of(scalar("text", "number", "null", form=""), form="options"),
-            }
+        "isolation": refused(_TEXT, WINDOWS_ONLY, "remove it", neutral=("default",)),
+        "label_file": replace(either(_TEXT, _TEXTS, form="texts"), merge="concatenate"),
+        "labels": _merged_by_key(_LABELS),
+        "links": _NAMES,
+        "logging": replace(
+            record(
+                {
+                    "driver": _TEXT,
+                    "options": map_of(scalar("text", "number", "null", form=""), form="options"),
+                }
+            ),
+            merge="logging",
         ),
         "mac_address": _TEXT,
         "mem_limit": _BYTES,
         "mem_reservation": scalar("text", "integer", form="bytes"),
         "mem_swappiness": scalar("integer", "text", form="bytes"),
         "memswap_limit": _BYTES,
-        "models": _MODELS_OF_SERVICE,
+        "models": _refused_models(replace(_MODELS_OF_SERVICE, merge="by name")),
         "network_mode": _TEXT,
-        "networks": _SERVICE_NETWORKS,
-        "oom_kill_disable": _FLAG,
-        "oom_score_adj": scalar("text", "integer", form="integer", minimum=-1000, maximum=1000),
+        "networks": replace(_SERVICE_NETWORKS, merge="by name"),
+        "oom_kill_disable": _CAST_FLAG,
+        "oom_score_adj": scalar(
+            "text", "integer", form="integer", minimum=-1000, maximum=1000, cast="integer"
+        ),
         "pid": scalar("text", "null"),
-        "pids_limit": _NUMBER,
+        "pids_limit": _CAST_NUMBER,
         "platform": _TEXT,
         "ports": _PORTS,
         "post_start": list_of(_HOOK),
-        "pre_start": list_of(_PRE_START_HOOK),
+        "pre_start": noted(
+            list_of(_PRE_START_HOOK), "each command is a job that the service waits for"
+        ),
         "pre_stop": list_of(_HOOK),
-        "privileged": _FLAG,
-        "profiles": _UNIQUE_TEXTS,
-        "provider": _PROVIDER,
+        "privileged": _CAST_FLAG,
+        "profiles": _NAMES,
+        "provider": refused(
+            _PROVIDER,
+            "dray calls no provider plugins",
+            "make the service an image, or name what it provides with environment:",
+            is_vital=True,
+        ),
         "pull_policy": scalar(
             "text",
             pattern="always|never|build|if_not_present|missing|refresh|daily|weekly"
             "|every_([0-9]+[wdhms])+",
         ),
         "pull_refresh_after": scalar("text", form="unprinted"),
-        "read_only": _FLAG,
+        "read_only": _CAST_FLAG,
         "restart": _TEXT,
         "runtime": _TEXT,
-        "scale": _MAYBE_INTEGER,
-        "secrets": _FILE_MOUNTS,
+        "scale": noted(replace(_MAYBE_INTEGER, cast="integer"), "older form of deploy.replicas"),
+        "secrets": replace(_FILE_MOUNTS, item_key="secret"),
         "security_opt": _UNIQUE_TEXTS,
         "shm_size": _BYTES,
-        "stdin_open": _FLAG,
+        "stdin_open": _CAST_FLAG,
         "stop_grace_period": _MAYBE_DURATION,
         "stop_signal": _TEXT,
         "storage_opt": map_of(_ANYTHING, form="options"),
-        "sysctls": _PAIRS,
-        "tmpfs": _TEXT_OR_TEXTS,
-        "tty": _FLAG,
-        "ulimits": _ULIMITS,
-        "use_api_socket": _PURE_FLAG,
+        "sysctls": _merged_by_key(_PAIRS),
+        "tmpfs": _merged_by_key(_TEXT_OR_TEXTS),
+        "tty": _CAST_FLAG,
+        "ulimits": map_of(
+            replace(_ulimit(replace(_INTEGER, cast="integer")), cast="integer", merge="replace")
+        ),
+        "use_api_socket": noted(
+            _PURE_FLAG, "mounts `/var/run/docker.sock`, without your logins to registries"
+        ),
         "user": _TEXT,
         "userns_mode": _TEXT,
         "uts": _TEXT,
-        "volumes": _VOLUMES_OF_SERVICE,
-        "volumes_from": _UNIQUE_TEXTS,
+        "volumes": replace(_VOLUMES_OF_SERVICE, item_key="volume"),
+        "volumes_from": noted(
+            _UNIQUE_TEXTS, "what the other service mounts from the node and from named volumes"
+        ),
         "working_dir": _TEXT,
     },
     always=("command", "entrypoint"),
@@ -498,30 +587,41 @@ _NETWORK = either(
     record(
         {
             "name": _TEXT,
-            "driver": _TEXT,
-            "driver_opts": _OPTIONS,
-            "ipam": record(
-                {
-                    "driver": _TEXT,
-                    "config": list_of(
-                        record(
-                            {
-                                "subnet": _TEXT,
-                                "ip_range": _TEXT,
-                                "gateway": _TEXT,
-                                "aux_addresses": map_of(_TEXT, form="options"),
-                            }
-                        )
-                    ),
-                    "options": map_of(_TEXT, form="options"),
-                }
+            "driver": ignored(_TEXT, _OWN_NETWORK, neutral=("", "default", "bridge", "overlay")),
+            "driver_opts": ignored(_OPTIONS, _OWN_NETWORK),
+            "ipam": ignored(
+                record(
+                    {
+                        "driver": ignored(_TEXT, _OWN_NETWORK),
+                        "config": replace(
+                            list_of(
+                                record(
+                                    {
+                                        "subnet": _TEXT,
+                                        "ip_range": ignored(_TEXT, _OWN_NETWORK),
+                                        "gateway": _TEXT,
+                                        "aux_addresses": ignored(
+                                            map_of(_TEXT, form="options"), _OWN_NETWORK
+                                        ),
+                                    }
+                                )
+                            ),
+                            merge="pools",
+                        ),
+                        "options": ignored(
+                            replace(map_of(_TEXT, form="options"), item_key="key"), _OWN_NETWORK
+                        ),
+                    }
+                ),
+                _SUBNETS,
+                neutral=({}, []),
             ),
             "external": _EXTERNAL,
-            "internal": _FLAG,
-            "attachable": _FLAG,
-            "enable_ipv4": _MAYBE_FLAG,
-            "enable_ipv6": _MAYBE_FLAG,
-            "labels": _LABELS,
+            "internal": _CAST_FLAG,
+            "attachable": ignored(_CAST_FLAG, "only containers that dray runs are on its networks"),
+            "enable_ipv4": ignored(replace(_MAYBE_FLAG, cast="boolean"), _IPV4, neutral=(True,)),
+            "enable_ipv6": ignored(replace(_MAYBE_FLAG, cast="boolean"), _IPV4, neutral=(False,)),
+            "labels": _merged_by_key(_LABELS),
         },
         always=("ipam",),
     ),
@@ -534,7 +634,7 @@ _VOLUME = either(
             "driver": _TEXT,
             "driver_opts": _OPTIONS,
             "external": _EXTERNAL,
-            "labels": _LABELS,
+            "labels": replace(_LABELS, merge="concatenate"),
         }
     ),
 )
@@ -547,7 +647,17 @@ _FILE_FIELDS = {
     "template_driver": _TEXT,
 }
 _CONFIG = record({**_FILE_FIELDS, "content": _TEXT})
-_SECRET = record({**_FILE_FIELDS, "driver": _TEXT, "driver_opts": _OPTIONS})
+_SECRET = record(
+    {
+        **_FILE_FIELDS,
+        "driver": refused(
+            _TEXT, "dray calls no secret drivers", "put the secret into a file or a variable"
+        ),
+        "driver_opts": refused(
+            _OPTIONS, "dray calls no secret drivers", "put the secret into a file or a variable"
+        ),
+    }
+)
 _MODEL = record(
     {
         "name": _TEXT,
@@ -567,17 +677,41 @@ _INCLUDE = list_of(
     )
 )
 
+_TRIGGERS: Final = "like `x-dray.schedule`; without it only `dray run` runs the job"
 # A job's other keys are validated as a service's.
-_JOB = record({"triggers": record({"schedule": _TEXT, "manual": _FLAG})}, form="open")
+_JOB = record(
+    {
+        "triggers": noted(
+            record(
+                {
+                    "schedule": noted(_TEXT, _TRIGGERS),
+                    "manual": refused(
+                        _FLAG,
+                        "everybody who may deploy the project may run it",
+                        "remove it",
+                        neutral=(True,),
+                    ),
+                }
+            ),
+            _TRIGGERS,
+        )
+    },
+    form="open",
+)
 
 COMPOSE: Final = record(
     {
-        "version": scalar("text", form="unprinted"),
+        "version": ignored(
+            scalar("text", form="unprinted"), "the specification no longer has versions"
+        ),
         "name": _TEXT,
         "include": replace(_INCLUDE, form="unprinted"),
         "services": map_of(_SERVICE, names=True),
-        "jobs": replace(map_of(_JOB, names=True), form="unprinted"),
-        "models": map_of(_MODEL),
+        "jobs": noted(
+            replace(map_of(_JOB, names=True), form="unprinted"),
+            "from a draft of the specification: services that run when they are triggered",
+        ),
+        "models": _refused_models(map_of(_MODEL)),
         "networks": map_of(_NETWORK),
         "volumes": map_of(_VOLUME, names=True),
         "secrets": map_of(_SECRET, names=True),
@@ -596,3 +730,26 @@ def key_paths(kind: ValueType = COMPOSE, prefix: str = "") -> Iterator[tuple[str
         yield from key_paths(kind.values, f"{prefix}.*")
     if kind.items is not None:
         yield from key_paths(kind.items, f"{prefix}[]")
+
+
+def walk_types(
+    kind: ValueType = COMPOSE, path: tuple[str, ...] = ()
+) -> Iterator[tuple[tuple[str, ...], ValueType]]:
+    """Yield every value's path and type; `*` stands for any name or list item."""
+    yield path, kind
+    for name, inner in (kind.fields or {}).items():
+        yield from walk_types(inner, (*path, name))
+    for element in (kind.values, kind.items):
+        if element is not None:
+            yield from walk_types(element, (*path, "*"))
+
+
+def find_type(path: Iterable[str | int]) -> ValueType | None:
+    """Return the type at a path of a file; None if the table does not have it."""
+    kind = COMPOSE
+    for step in path:
+        inner = kind.items if isinstance(step, int) else (kind.fields or {}).get(step, kind.values)
+        if inner is None:
+            return None
+        kind = inner
+    return kind

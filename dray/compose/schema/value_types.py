@@ -4,11 +4,40 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
-__all__ = ["NAME_PATTERN", "ValueType", "either", "list_of", "map_of", "record", "scalar"]
+from dray.compose.treatment.kinds import KeySupport, Treatment
+
+__all__ = [
+    "NAME_PATTERN",
+    "Cast",
+    "ItemKey",
+    "MergeRule",
+    "ValueType",
+    "either",
+    "ignored",
+    "list_of",
+    "map_of",
+    "noted",
+    "record",
+    "refused",
+    "scalar",
+]
 
 NAME_PATTERN: Final = r"[a-zA-Z0-9._-]+"
+
+Cast: TypeAlias = Literal["integer", "float", "boolean"]
+MergeRule: TypeAlias = Literal[
+    "replace",
+    "concatenate",
+    "concatenate unique",
+    "by name",
+    "dependencies",
+    "build",
+    "logging",
+    "pools",
+]
+ItemKey: TypeAlias = Literal["key", "text", "path", "port", "volume", "device", "config", "secret"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +60,12 @@ class ValueType:
         form: How the value is printed, see `dray.compose.canonical.shape`; empty: as it is.
         always: Keys that are printed even when absent, as an empty mapping.
         keep: Whether the value is printed though it is zero, false or empty.
+        cast: The type that a string is converted to after interpolation; None: it stays a string.
+        merge: How a later file's value is merged, see `dray.compose.merge.overlay`; None:
+            mappings by key, lists concatenated, scalars replaced.
+        item_key: What identifies a list item, so that a later one replaces it; None: nothing.
+        support: The key's support status, without its path; None: ignored or refused if its parent
+            key is, otherwise supported.
     """
 
     scalars: tuple[str, ...] = ()
@@ -48,6 +83,10 @@ class ValueType:
     form: str = ""
     always: tuple[str, ...] = field(default=())
     keep: bool = False
+    cast: Cast | None = None
+    merge: MergeRule | None = None
+    item_key: ItemKey | None = None
+    support: KeySupport | None = None
 
     @property
     def is_mapping(self) -> bool:
@@ -93,3 +132,26 @@ def either(*options: ValueType, form: str = "") -> ValueType:
             always=joined.always or option.always,
         )
     return replace(joined, form=form)
+
+
+def noted(kind: ValueType, note: str) -> ValueType:
+    """Add a note for the manual and the JSON Schema to a supported key."""
+    return replace(kind, support=KeySupport("", reason=note))
+
+
+def ignored(kind: ValueType, reason: str, *, neutral: tuple[object, ...] = ()) -> ValueType:
+    """Mark a key as accepted without effect; `neutral` values get no warning."""
+    return replace(kind, support=KeySupport("", Treatment.MEANINGLESS, reason, neutral=neutral))
+
+
+def refused(
+    kind: ValueType,
+    reason: str,
+    instead: str,
+    *,
+    neutral: tuple[object, ...] = (),
+    is_vital: bool = False,
+) -> ValueType:
+    """Mark a key as unsupported; the arguments are those of `KeySupport`."""
+    support = KeySupport("", Treatment.REFUSED, reason, instead, neutral, is_vital)
+    return replace(kind, support=support)
