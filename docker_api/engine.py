@@ -13,6 +13,7 @@ import h11
 
 from dray.docker_api.incoming import CHUNK_BYTES, HEAD_BYTES_MAX, IncomingRequest
 from dray.errors import InvalidRequest, PeerMisbehaved, Unavailable
+from dray.http_client import HttpResponse, Transport, send_request
 
 __all__ = ["Engine", "EngineReply"]
 
@@ -165,16 +166,11 @@ class Engine:
             Unavailable: It does not respond.
             PeerMisbehaved: Its response is too long, or no HTTP.
         """
-        content = bytearray()
-        async with self._open_request(method, uri, headers or {}, body) as (response, pieces):
-            async for piece in pieces:
-                content += piece
-                if len(content) > _REPLY_BYTES_MAX:
-                    raise PeerMisbehaved(f"the engine's answer to {uri} is too long")
-        response_headers = {
-            name.decode(): value.decode("latin-1") for name, value in response.headers
-        }
-        return EngineReply(response.status_code, response_headers, bytes(content))
+        async with self._open_request(method, uri, headers or {}, body) as response:
+            content = await response.read(_REPLY_BYTES_MAX + 1)
+        if len(content) > _REPLY_BYTES_MAX:
+            raise PeerMisbehaved(f"the engine's answer to {uri} is too long")
+        return EngineReply(response.status, response.headers, content)
 
     async def lines(self, uri: str) -> AsyncGenerator[bytes, None]:
         """Yield the lines of a stream, each with its end.
@@ -184,9 +180,12 @@ class Engine:
             Unavailable: It does not respond.
         """
         rest = b""
-        async with self._open_request("GET", uri, {}) as (response, pieces):
+        async with (
+            self._open_request("GET", uri, {}) as response,
+            contextlib.aclosing(response.chunks()) as pieces,
+        ):
             async for piece in pieces:
-                if response.status_code >= 400:
+                if response.status >= 400:
                     raise InvalidRequest(_error_message(piece))
                 *complete, rest = (rest + piece).split(b"\n")
                 for line in complete:
@@ -197,26 +196,14 @@ class Engine:
     @contextlib.asynccontextmanager
     async def _open_request(
         self, method: str, uri: str, headers: Mapping[str, str], body: bytes = b""
-    ) -> AsyncGenerator[tuple[h11.Response, AsyncGenerator[bytes, None]], None]:
+    ) -> AsyncGenerator[HttpResponse, None]:
         reader, writer = await self._connect()
-        parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
-        all_headers = [("Host", "docker"), ("Connection", "close"), *headers.items()]
+        fields = [("Host", "docker"), *headers.items()]
         if body:
-            all_headers += [
-                ("Content-Type", "application/json"),
-                ("Content-Length", str(len(body))),
-            ]
+            fields.append(("Content-Type", "application/json"))
         try:
-            writer.write(
-                parser.send(h11.Request(method=method, target=uri, headers=all_headers)) or b""
-            )
-            if body:
-                writer.write(parser.send(h11.Data(body)) or b"")
-            writer.write(parser.send(h11.EndOfMessage()) or b"")
-            while not isinstance(event := await _next_event(parser, reader), h11.Response):
-                pass
-            async with contextlib.aclosing(_body_chunks(parser, reader)) as pieces:
-                yield event, pieces
+            transport = Transport.from_streams(reader, writer)
+            yield await send_request(transport, method, uri, fields, body)
         except h11.ProtocolError as error:
             raise PeerMisbehaved(
                 f"the Docker Engine closed the connection early: {error}"
@@ -233,19 +220,6 @@ def _error_message(body: bytes) -> str:
         return str(json.loads(body)["message"])
     except (ValueError, KeyError, TypeError):
         return body.decode(errors="replace")[:1000]
-
-
-async def _next_event(parser: h11.Connection, reader: asyncio.StreamReader) -> object:
-    while (event := parser.next_event()) is h11.NEED_DATA:
-        parser.receive_data(await reader.read(CHUNK_BYTES))
-    return event
-
-
-async def _body_chunks(
-    parser: h11.Connection, reader: asyncio.StreamReader
-) -> AsyncGenerator[bytes, None]:
-    while isinstance(event := await _next_event(parser, reader), h11.Data):
-        yield bytes(event.data)
 
 
 async def _forward_request(

@@ -14,9 +14,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+import h11
+
 from dray.atomic_files import write_file
 from dray.clock import Clock
 from dray.errors import DrayError
+from dray.http_client import Transport, send_request
 from dray.ingress import CONFIG, FOLDER, SOCKET
 from dray.log import Logger
 from dray.node.ingress.core.caddy import HOST_HEADER, caddy_config
@@ -135,16 +138,14 @@ class Proxy:
                 socket = str(self._file.with_name(SOCKET))
                 reader, writer = await asyncio.open_unix_connection(socket)
                 try:
-                    head = (
-                        f"POST /load HTTP/1.1\r\nHost: {HOST_HEADER}\r\nConnection: close\r\n"
-                        f"Content-Type: application/json\r\nContent-Length: {len(data)}\r\n\r\n"
-                    )
-                    writer.write(head.encode() + data)
-                    await writer.drain()
-                    response = await reader.read(RESPONSE_BYTES_MAX)
+                    transport = Transport.from_streams(reader, writer)
+                    headers = [("Host", HOST_HEADER), ("Content-Type", "application/json")]
+                    response = await send_request(transport, "POST", "/load", headers, data)
+                    if response.status == 200:
+                        return None
+                    body = await response.read(RESPONSE_BYTES_MAX)
                 finally:
                     writer.close()
-        except (FileNotFoundError, ConnectionRefusedError):
-            return ""
-        status, _, rest = response.decode(errors="replace").partition("\r\n")
-        return None if " 200 " in f"{status} " else rest.rpartition("\r\n\r\n")[2] or status
+        except (FileNotFoundError, ConnectionRefusedError, h11.RemoteProtocolError):
+            return ""  # not started yet, or it exited during the request
+        return body.decode(errors="replace") or f"HTTP/1.1 {response.status} {response.reason}"

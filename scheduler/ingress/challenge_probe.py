@@ -7,6 +7,10 @@ import contextlib
 from collections.abc import Sequence
 from typing import Final
 
+import h11
+
+from dray.http_client import Transport, send_request
+
 __all__ = ["CHALLENGE_PATH", "find_unready_proxies"]
 
 CHALLENGE_PATH: Final = "/.well-known/acme-challenge/"
@@ -24,16 +28,15 @@ async def find_unready_proxies(addresses: Sequence[str], host: str, thumbprint: 
 
 
 async def _fetch_challenge(address: str, host: str) -> bytes:
-    """Return a proxy's raw response, including headers; empty on error or timeout."""
-    with contextlib.suppress(OSError, TimeoutError):
+    """Return the body of a proxy's response; empty on error or timeout."""
+    with contextlib.suppress(OSError, TimeoutError, h11.ProtocolError):
         async with asyncio.timeout(_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(address, 80)
             try:
-                writer.write(
-                    f"GET {CHALLENGE_PATH}{_PROBE_CHALLENGE} HTTP/1.0\r\n"
-                    f"Host: {host}\r\n\r\n".encode()
-                )
-                return await reader.read(_RESPONSE_BYTES_MAX)
+                transport = Transport.from_streams(reader, writer)
+                path = f"{CHALLENGE_PATH}{_PROBE_CHALLENGE}"
+                response = await send_request(transport, "GET", path, [("Host", host)])
+                return await response.read(_RESPONSE_BYTES_MAX)
             finally:
                 writer.close()
     return b""

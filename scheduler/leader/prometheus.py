@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import aclosing
 from functools import cache
 from typing import Final
 from urllib.parse import SplitResult, quote, urlsplit
 
-import h11
-
+from dray.http_client import Transport, send_request
 from dray.model import PrometheusTarget
 from dray.node_messages import OpenRelay
 from dray.scheduler.api.core.interfaces import RelayBroker
@@ -33,7 +32,6 @@ Raises:
 """
 
 _RESPONSE_BYTES_MAX: Final = 65_536  # a response with one number has about 100
-_READ_BYTES: Final = 16_384
 
 
 async def query_prometheus(
@@ -75,8 +73,12 @@ async def query_prometheus(
             problem=f"services of the project are reached by http: write http://{host}"
         )
     request = OpenRelay(connect=PortTarget(TaskTarget(task.task.task_id), port))
-    async with relays.open(task.node_id, request) as relay:
-        return await _send_query(url, target.query, relay.send, _as_bytes(relay.output()))
+    async with (
+        relays.open(task.node_id, request) as relay,
+        aclosing(_as_bytes(relay.output())) as output,
+    ):
+        transport = Transport(relay.send, lambda: anext(output, b""))
+        return await _send_query(url, target.query, transport)
 
 
 async def _as_bytes(output: AsyncIterator[object]) -> AsyncGenerator[bytes, None]:
@@ -94,41 +96,18 @@ def _default_tls_context() -> ssl.SSLContext:
 async def _query_host(url: SplitResult, host: str, port: int, query: str) -> MetricValue:
     tls_context = _default_tls_context() if url.scheme == "https" else None
     reader, writer = await asyncio.open_connection(host, port, ssl=tls_context)
-
-    async def send(data: bytes) -> None:
-        writer.write(data)
-
-    async def received() -> AsyncGenerator[bytes, None]:
-        while data := await reader.read(_READ_BYTES):
-            yield data
-
     try:
-        return await _send_query(url, query, send, received())
+        return await _send_query(url, query, Transport.from_streams(reader, writer))
     finally:
         writer.close()
 
 
-async def _send_query(
-    url: SplitResult,
-    query: str,
-    send: Callable[[bytes], Awaitable[None]],
-    received: AsyncGenerator[bytes, None],
-) -> MetricValue:
-    """Send a request, and read its reply."""
-    client = h11.Connection(h11.CLIENT)
+async def _send_query(url: SplitResult, query: str, transport: Transport) -> MetricValue:
+    """Send a request, and read its response."""
     path = f"{url.path.rstrip('/')}/api/v1/query?query={quote(query, safe='')}"
-    headers = [("Host", url.netloc), ("Accept", "application/json"), ("Connection", "close")]
-    request = client.send(h11.Request(method="GET", target=path, headers=headers)) or b""
-    await send(request + (client.send(h11.EndOfMessage()) or b""))
-    body = b""
-    async with aclosing(received):
-        while True:
-            match client.next_event():
-                case h11.NEED_DATA:
-                    client.receive_data(await anext(received, b""))
-                case h11.Data(data=data):
-                    body += data
-                    if len(body) > _RESPONSE_BYTES_MAX:
-                        return MetricValue(problem="the answer is too large for one number")
-                case h11.EndOfMessage() | h11.ConnectionClosed():
-                    return parse_prometheus_response(body)
+    headers = [("Host", url.netloc), ("Accept", "application/json")]
+    response = await send_request(transport, "GET", path, headers)
+    body = await response.read(_RESPONSE_BYTES_MAX + 1)
+    if len(body) > _RESPONSE_BYTES_MAX:
+        return MetricValue(problem="the answer is too large for one number")
+    return parse_prometheus_response(body)

@@ -1,0 +1,109 @@
+"""Sends one HTTP/1.1 request over an open byte stream, using h11.
+
+The caller opens and closes the stream, which may be TCP, TLS, a Unix socket or a relay into a
+container, and sets the timeout.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Final
+
+import h11
+
+__all__ = ["HttpResponse", "Transport", "send_request"]
+
+_READ_BYTES: Final = 65_536
+_HEAD_BYTES_MAX: Final = 1_048_576
+
+
+@dataclass(frozen=True, slots=True)
+class Transport:
+    """A byte stream to a server; `receive` returns no bytes once the server has closed it."""
+
+    send: Callable[[bytes], Awaitable[None]]
+    receive: Callable[[], Awaitable[bytes]]
+
+    @classmethod
+    def from_streams(cls, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Transport:
+        """Return the transport of an asyncio connection."""
+
+        async def send(data: bytes) -> None:
+            writer.write(data)  # no drain: a server may respond before it has read the whole body
+
+        return cls(send, lambda: reader.read(_READ_BYTES))
+
+
+class HttpResponse:
+    """A response whose body is still unread; reading it raises what `send_request` raises.
+
+    Attributes:
+        status: The status code.
+        reason: The reason phrase.
+        headers: The headers, by lower-case name.
+    """
+
+    def __init__(self, head: h11.Response, parser: h11.Connection, transport: Transport) -> None:
+        self.status = head.status_code
+        self.reason = head.reason.decode("latin-1")
+        self.headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+        self._parser = parser
+        self._transport = transport
+
+    async def chunks(self) -> AsyncGenerator[bytes, None]:
+        """Yield the body as it arrives."""
+        while isinstance(event := await _next_event(self._parser, self._transport), h11.Data):
+            yield bytes(event.data)
+
+    async def read(self, bytes_max: int) -> bytes:
+        """Return the body, or its first `bytes_max` bytes if it is longer."""
+        body = bytearray()
+        async with aclosing(self.chunks()) as chunks:
+            async for chunk in chunks:
+                body += chunk
+                if len(body) >= bytes_max:
+                    break
+        del body[bytes_max:]
+        return bytes(body)
+
+
+async def send_request(
+    transport: Transport,
+    method: str,
+    target: str,
+    headers: Iterable[tuple[str, str]],
+    body: bytes = b"",
+) -> HttpResponse:
+    """Send a request with `Connection: close`, and wait for the head of its response.
+
+    Args:
+        transport: A stream that no request has used yet.
+        method: The HTTP method.
+        target: The path and query, already quoted.
+        headers: They must include `Host`; `Content-Length` is added.
+        body: The request's body.
+
+    Raises:
+        h11.ProtocolError: The request is malformed, or the response is cut off or not HTTP.
+        OSError: The connection failed.
+    """
+    parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=_HEAD_BYTES_MAX)
+    fields = [*headers, ("Connection", "close")]
+    if body:
+        fields.append(("Content-Length", str(len(body))))
+    request = h11.Request(method=method, target=target, headers=fields)
+    events = (request, h11.Data(body), h11.EndOfMessage())
+    await transport.send(b"".join(parser.send(event) or b"" for event in events))
+    while isinstance(event := await _next_event(parser, transport), h11.InformationalResponse):
+        pass
+    assert isinstance(event, h11.Response), event  # h11 raises for anything else
+    return HttpResponse(event, parser, transport)
+
+
+async def _next_event(parser: h11.Connection, transport: Transport) -> object:
+    while (event := parser.next_event()) is h11.NEED_DATA:
+        parser.receive_data(await transport.receive())
+    return event
