@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator
 from dataclasses import replace
 from typing import Final
 
-from dray.errors import NotFound
+from dray.errors import NotFound, Unavailable
 from dray.images import copy_reference, registry_of
 from dray.node.runtime.core.logins import parse_credentials
 from dray.node.runtime.interface import Refused, Runtime
@@ -16,6 +16,7 @@ from dray.views import ImageInfo, ImageLookup, ImageQuery
 __all__ = ["inspect_images", "read_image"]
 
 LOOKUPS_AT_ONCE: Final = 8
+LOOKUP_TIMEOUT_S: Final = 10.0  # before a copy; after it the leader asks the next node
 
 
 async def inspect_images(runtime: Runtime, query: ImageQuery) -> AsyncGenerator[ImageInfo, None]:
@@ -56,11 +57,16 @@ async def read_image(runtime: Runtime, lookup: ImageLookup) -> AsyncGenerator[by
 
     Raises:
         NotFound: The node lacks it.
+        Unavailable: Its engine does not respond.
     """
-    image = await runtime.inspect_image(lookup)
-    if not image.image_id and not lookup.image_id:
-        copy = replace(lookup, reference=copy_reference(lookup.reference))
-        image = await runtime.inspect_image(copy)
+    try:
+        async with asyncio.timeout(LOOKUP_TIMEOUT_S):
+            image = await runtime.inspect_image(lookup)
+            if not image.image_id and not lookup.image_id:
+                copy = replace(lookup, reference=copy_reference(lookup.reference))
+                image = await runtime.inspect_image(copy)
+    except TimeoutError:
+        raise Unavailable(f"a Docker Engine did not respond for {LOOKUP_TIMEOUT_S:g} s") from None
     if not image.image_id:
         raise NotFound(f"there is no image {lookup.reference} on this node")
     async with runtime.save_image(image.image_id) as pieces:

@@ -24,6 +24,7 @@ from dray.model import (
 )
 from dray.node.agent.agent import AgentParts
 from dray.node.agent.core.container_request import AttemptSpec, container_request
+from dray.node.agent.session import image_queries
 from dray.node.agent.session.image_queries import read_image
 from dray.node.agent.tasks.contents import Content, ContentFiles
 from dray.node.agent.tasks.images import TaskImages
@@ -72,6 +73,15 @@ async def test_an_image_is_copied_once_and_runs_without_its_digest(tmp_path: Pat
     request = container_request(a_work(), ContainerNetwork("none"), mounts=(), shared={})
     assert isinstance(await images.create(request), Created)
     assert [piece async for piece in read_image(runtime, ImageLookup(PINNED))]
+
+
+async def test_a_hung_engine_does_not_hold_up_a_copy(monkeypatch) -> None:
+    """The leader may not know of the hang yet, and asks the next node after this error."""
+    runtime = a_runtime(PINNED)
+    monkeypatch.setattr(runtime, "inspect_image", lambda _: asyncio.Event().wait())
+    monkeypatch.setattr(image_queries, "LOOKUP_TIMEOUT_S", 0.0)
+    with pytest.raises(Unavailable, match="did not respond"):
+        await anext(read_image(runtime, ImageLookup(PINNED)))
 
 
 async def test_a_task_runs_with_the_image_of_another_node(tmp_path: Path, monkeypatch) -> None:
