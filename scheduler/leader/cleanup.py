@@ -18,7 +18,7 @@ from dray.model import StoreRevision
 from dray.scheduler.store.core.keys import Kind, parse_key, prefix_of, project_key, vip_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.staging import PART_KEYS_MAX, finish_staged_change
-from dray.scheduler.store.interface import Compare, CompareField, Delete, Store, Txn
+from dray.scheduler.store.interface import Committed, Compare, CompareField, Delete, Store, Txn
 from dray.scheduler.store.mirror import Mirror
 
 __all__ = ["CLEANUP_INTERVAL_S", "UNUSED_RETENTION_S", "GarbageTracker", "clean_up"]
@@ -105,8 +105,8 @@ async def clean_up(store: Store, mirror: Mirror, *, clock: Clock, log: Logger) -
                     Compare(key, CompareField.MOD_REVISION, revision) for key, revision in batch
                 )
                 deletes = tuple(Delete(key) for key, _ in batch)
-                await store.commit(Txn(compares, deletes, applies_once=True))
-            if due:
-                log.info("leftovers removed", count=len(due))
+                response = await store.commit(Txn(compares, deletes, applies_once=True))
+                if isinstance(response, Committed):
+                    log.info("leftovers removed", count=len(batch))
         except DrayError as error:
             log.warning("leftovers not removed", error=str(error))

@@ -18,7 +18,7 @@ from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import AUTHORITY, SEALING, Kind, prefix_of
 from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord, IngressKey
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.store.interface import Compare, CompareField, Put, Store, Txn
+from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
 from dray.scheduler.store.mirror import Mirror
 
 __all__ = ["reencrypt_secrets"]
@@ -45,7 +45,7 @@ async def reencrypt_secrets(
         try:
             await _step(store, mirror.snapshot, sealer, fence, log)
         except DrayError as error:
-            log.warning("secrets are not sealed again", error=str(error))
+            log.warning("secrets not re-encrypted", error=str(error))
 
 
 async def _step(
@@ -56,24 +56,26 @@ async def _step(
     if record is not None:
         revision = snapshot.mod_revisions[SEALING]
         compare = Compare(SEALING, CompareField.MOD_REVISION, revision)
-        await store.commit(Txn((fence, compare), (Put(SEALING, encode(record)),)))
-        log.info("a new key seals the secrets", number=record.sealing)
+        txn = Txn((fence, compare), (Put(SEALING, encode(record)),))
+        if isinstance(await store.commit(txn), Committed):
+            log.info("a new key encrypts the secrets", number=record.sealing)
         return
     record = snapshot.sealing or first_record(sealer)
     if record.sealing != sealer.number:
         return  # this scheduler has not loaded the active key yet
     names = values_with_old_key(snapshot, record)
+    count = 0
     for name in names[:_BATCH_SIZE]:
-        await _reencrypt_value(store, name, sealer, fence)
-    if names:
-        log.info("secrets sealed again", count=min(len(names), _BATCH_SIZE), left=len(names))
+        count += await _reencrypt_value(store, name, sealer, fence)
+    if count:
+        log.info("secrets re-encrypted", count=count, left=len(names) - count)
 
 
-async def _reencrypt_value(store: Store, name: str, sealer: Sealer, fence: Compare) -> None:
-    """Re-encrypt one value, unless it is changed concurrently."""
+async def _reencrypt_value(store: Store, name: str, sealer: Sealer, fence: Compare) -> bool:
+    """Re-encrypt one value; return False if it was changed or deleted concurrently."""
     item = (await store.get(name)).item
     if item is None:
-        return
+        return False
     if name == AUTHORITY:
         value = encode(reencrypt_cas(decode_as(item, AuthorityRecord), sealer))
     elif name.startswith(prefix_of(Kind.INGRESS_KEY)):
@@ -81,4 +83,4 @@ async def _reencrypt_value(store: Store, name: str, sealer: Sealer, fence: Compa
     else:
         value = encode(sealer.seal(sealer.open(decode_as(item, ContentRecord))))
     compare = Compare(name, CompareField.MOD_REVISION, item.mod_revision)
-    await store.commit(Txn((fence, compare), (Put(name, value),)))
+    return isinstance(await store.commit(Txn((fence, compare), (Put(name, value),))), Committed)

@@ -150,7 +150,7 @@ class ScalingLoop:
         """Log a scaling decision, and return the write that stores it."""
         reason = "; ".join(map(describe_recommendation, recommendations))
         self._log.info(
-            "service scaled",
+            "scaling decided",
             project=key.project,
             service=key.service,
             before=record.spec.mode.replicas,
