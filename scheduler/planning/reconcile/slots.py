@@ -1,8 +1,8 @@
 """Reconciles one slot (replica): stops and creates tasks until it has exactly one.
 
 - Of several tasks, the one that need not be replaced is kept, then one that serves, then one that
-  has not exited, then the highest (epoch, task id). While it does not serve, one other task may
-  stay as a standby: neither is stopped until one of them serves.
+  may be healthy, then one that has not exited, then the highest (epoch, task id). While it does not
+  serve, others stay as standbys: one that serves, or else all that may be healthy.
 - STOP_FIRST: the next task waits until the last one is reported stopped. START_FIRST: the last one
   is kept until the next one runs. Tasks leave a node that is drained, isolated, no longer eligible
   or without a Docker Engine start-first whatever the service says, unless two tasks would write the
@@ -15,6 +15,7 @@
 
 from __future__ import annotations
 
+import enum
 from dataclasses import dataclass
 
 from dray.model import AttemptState, ServiceRevision, ServiceSpec, SlotKey, UpdateOrder
@@ -29,6 +30,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StopTask,
 )
 from dray.scheduler.planning.reconcile.failover import is_stuck
+from dray.scheduler.planning.reconcile.inputs.observed import is_ready
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.snapshot import VolumeKey
@@ -45,6 +47,14 @@ __all__ = [
 _PLANNED_MOVE_REASONS = frozenset(
     {ActionReason.NODE_DRAINED, ActionReason.NODE_ISOLATED, ActionReason.REBALANCED}
 )
+
+
+class _LastHealth(enum.IntEnum):
+    """What a task's last report says, however old it is; a higher value is better."""
+
+    NOT_READY = 0
+    UNKNOWN = 1  # a new leader has no reports of nodes that are down
+    READY = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,9 +171,9 @@ def plan_slot(
         return ends, _create(situation, slot, leaving)
     live.sort(key=lambda item: _keep_priority(situation, slot, item), reverse=True)  # stable
     keep, *others = live
-    standby = _choose_standby(situation, slot, keep, others)
+    standbys = _choose_standbys(situation, slot, keep, others)
     for item in others:
-        if item is not standby:
+        if item not in standbys:
             is_beaten = situation.serves(keep) and not situation.serves(item)
             spare = ActionReason.NOT_NEEDED if is_beaten else ActionReason.DUPLICATE
             reason = _reason_to_move(situation, slot, item) or spare
@@ -231,7 +241,7 @@ def _is_exited_old_task(situation: PlanningContext, slot: Slot, item: AssignedTa
     )
 
 
-def _keep_priority(situation: PlanningContext, slot: Slot, item: AssignedTask) -> tuple[bool, ...]:
+def _keep_priority(situation: PlanningContext, slot: Slot, item: AssignedTask) -> tuple[int, ...]:
     """Return the rank of a task among several of one slot, before (epoch, task id).
 
     A task that need not be replaced wins, since ids within an epoch do not tell which of two is
@@ -243,26 +253,25 @@ def _keep_priority(situation: PlanningContext, slot: Slot, item: AssignedTask) -
     return (
         is_present and reason is None,
         situation.serves(item),
-        may_return and _was_running(situation, item),
+        _last_health(situation, item) if is_present or may_return else _LastHealth.NOT_READY,
         is_present,
         not situation.has_ended(item, is_singleton=slot.is_singleton),
     )
 
 
-def _was_running(situation: PlanningContext, item: AssignedTask) -> bool:
-    """Return whether a task ran at its last report, however old that is."""
+def _last_health(situation: PlanningContext, item: AssignedTask) -> _LastHealth:
     attempt = situation.attempt(item)
-    return attempt is not None and attempt.state is AttemptState.RUNNING
+    if attempt is None:
+        return _LastHealth.UNKNOWN
+    return _LastHealth.READY if is_ready(attempt) else _LastHealth.NOT_READY
 
 
-def _choose_standby(
+def _choose_standbys(
     situation: PlanningContext, slot: Slot, keep: AssignedTask, others: list[AssignedTask]
-) -> AssignedTask | None:
-    """Return the task that stays beside the one to keep until either of them serves, or None."""
+) -> list[AssignedTask]:
+    """Return the tasks that stay beside the one to keep until it serves."""
     if slot.is_singleton or situation.serves(keep):
-        return None
-    if _reason_to_move(situation, slot, keep) is not None:
-        return None  # then this one serves until its successor runs
+        return []
     attempt = situation.attempt(keep)
     has_completed = attempt is not None and attempt.state is AttemptState.COMPLETED
 
@@ -273,11 +282,15 @@ def _choose_standby(
             return slot.may_overlap and not is_over
         return _update_order(situation, slot, item, reason) is UpdateOrder.START_FIRST
 
-    return max(
-        filter(may_stay, others),
-        key=lambda item: (situation.serves(item), _was_running(situation, item)),
-        default=None,
-    )
+    candidates = list(filter(may_stay, others))
+    if serving := [item for item in candidates if situation.serves(item)]:
+        return serving[:1]
+    maybe_healthy = [
+        item for item in candidates if _last_health(situation, item) is not _LastHealth.NOT_READY
+    ]
+    if maybe_healthy or _reason_to_move(situation, slot, keep) is not None:
+        return maybe_healthy
+    return candidates[:1]  # it may become ready before the one to keep
 
 
 def _create(situation: PlanningContext, slot: Slot, leaving: list[AssignedTask]) -> list[Action]:

@@ -198,6 +198,20 @@ def test_a_stop_first_rollback_keeps_the_task_that_start_first_has_kept():
     assert [task for task in world.all_tasks() if not task.stop] == [old]
 
 
+def test_a_link_loss_during_an_update_keeps_the_healthy_task_of_two():
+    """The old task and its starting successor are cut off together, and both run."""
+    update = UpdatePolicy(order=UpdateOrder.START_FIRST)
+    world, number, old = settled(a_service(update=update))
+    change_service(world, a_service(image="web:2", update=update))
+    new = start_successor(world, old)
+    world.tasks = {node: [old, new] if node == number else [] for node in world.tasks}
+    world.conditions[number] = NodeCondition.DOWN
+    world.carry_out(world.plan())
+    world.conditions[number] = NodeCondition.READY
+    world.carry_out(world.plan())
+    assert world.tasks[number] == [old]
+
+
 def test_a_scale_down_keeps_a_healthy_replica_until_the_remaining_one_serves():
     """Of three replicas the first one is unhealthy, and one is asked for."""
     world, _, _ = settled(a_service(replicas=3))

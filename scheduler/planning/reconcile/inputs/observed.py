@@ -21,7 +21,7 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 
-__all__ = ["NodeObservation", "Observed"]
+__all__ = ["NodeObservation", "Observed", "is_ready"]
 
 _CONNECTED_CONDITIONS = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
 
@@ -104,5 +104,9 @@ class Observed:
             node.condition not in _CONNECTED_CONDITIONS or node.is_catching_up
         ):
             return False
-        is_well = attempt.health in (Health.NONE, Health.HEALTHY)
-        return attempt.state is AttemptState.RUNNING and is_well
+        return is_ready(attempt)
+
+
+def is_ready(attempt: AttemptReport) -> bool:
+    """Return whether a container runs, and has passed its health check if it has one."""
+    return attempt.state is AttemptState.RUNNING and attempt.health in (Health.NONE, Health.HEALTHY)
