@@ -259,7 +259,7 @@ class Client(StreamCalls, LargeCalls):
         return await self._apply_in_parts(requests)
 
     async def get_project(
-        self, project: str, *, with_environment: bool = True
+        self, project: str, *, with_environment: bool = True, with_secret_times: bool = False
     ) -> views.GetProjectResponse:
         """Return one project with its spec; the contents of secrets are omitted.
 
@@ -267,9 +267,13 @@ class Client(StreamCalls, LargeCalls):
             project: Its name.
             with_environment: With the environments of its services: most of a large project. An
                 older scheduler returns them in any case.
+            with_secret_times: With the time when each secret last changed. They are missing from
+                an older scheduler, and for a project that exceeds one message.
         """
         request = cluster_pb2.GetProjectRequest(
-            project=project, without_environment=not with_environment
+            project=project,
+            without_environment=not with_environment,
+            with_secret_times=with_secret_times,
         )
         try:
             return await self._ask(request, views.GetProjectResponse)

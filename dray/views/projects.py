@@ -34,6 +34,7 @@ __all__ = [
     "Rollout",
     "RolloutState",
     "ScaleServicesResponse",
+    "SecretTime",
     "Service",
     "ServiceChange",
     "SpecChange",
@@ -287,12 +288,21 @@ class ApplyProjectResponse:
 
 
 @dataclass(frozen=True, slots=True)
+class SecretTime:
+    """When a project got the current content of the secret with this key."""
+
+    key: str
+    updated_unix_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
 class GetProjectResponse:
-    """One project's status and spec. Contents of secrets are empty."""
+    """One project's status and spec. Contents of secrets are empty; their times are on request."""
 
     header: ResponseHeader = NO_HEADER
     project: Project | None = None
     spec: ProjectSpec | None = None
+    secret_times: tuple[SecretTime, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,8 +9,9 @@ from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.api.writes.core.rules.contents import StoredContents
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import content_key
-from dray.scheduler.store.core.records import ContentRecord
+from dray.scheduler.store.core.records import ContentRecord, ProjectRecord
 from dray.scheduler.store.interface import Put, Txn
+from dray.views import SecretTime
 
 __all__ = ["Contents"]
 
@@ -58,6 +59,17 @@ class Contents:
                 stored = await self._read(content_key(project, ref.kind, ref.key, ref.digest))
                 return stored.content if stored else None
         return None
+
+    async def secret_times(self, project: ProjectRecord) -> tuple[SecretTime, ...]:
+        """Return when each secret of a project was stored, without decrypting any."""
+        times = []
+        for ref in project.contents:
+            if ref.kind is not ContentKind.SECRET:
+                continue
+            key = content_key(project.spec.name, ref.kind, ref.key, ref.digest)
+            if item := (await self._environment.store.get(key)).item:
+                times.append(SecretTime(ref.key, decode_as(item, ContentRecord).created_unix_s))
+        return tuple(times)
 
     async def store(self, puts: Iterable[Put]) -> dict[str, StoreRevision]:
         """Store contents one by one, and return when each was stored, by key.

@@ -1107,11 +1107,16 @@ class GetProjectRequest(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     WITHOUT_ENVIRONMENT_FIELD_NUMBER: _builtins.int
+    WITH_SECRET_TIMES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Its name."""
     without_environment: _builtins.bool
     """Leave out the environments of its services: most of a large project. It came with wire_minor
     2; older schedulers send them.
+    """
+    with_secret_times: _builtins.bool
+    """Also return `secret_times`, which takes one read of the store per secret. Older schedulers
+    ignore it.
     """
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
@@ -1123,14 +1128,41 @@ class GetProjectRequest(_message.Message):
         header: _types_pb2.RequestHeader | None = ...,
         project: _builtins.str = ...,
         without_environment: _builtins.bool = ...,
+        with_secret_times: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "without_environment", b"without_environment"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "with_secret_times", b"with_secret_times", "without_environment", b"without_environment"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetProjectRequest: _TypeAlias = GetProjectRequest  # noqa: Y015
+
+@_typing.final
+class SecretTime(_message.Message):
+    """When a project got the current content of one of its secrets."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    UPDATED_UNIX_S_FIELD_NUMBER: _builtins.int
+    key: _builtins.str
+    """Its key under `secrets:`."""
+    updated_unix_s: _builtins.float
+    """When that content was stored, by the scheduler's clock."""
+    def __init__(
+        self,
+        *,
+        key: _builtins.str = ...,
+        updated_unix_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SecretTime: _TypeAlias = SecretTime  # noqa: Y015
 
 @_typing.final
 class GetProjectResponse(_message.Message):
@@ -1141,6 +1173,7 @@ class GetProjectResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
+    SECRET_TIMES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """Who answers."""
@@ -1153,16 +1186,21 @@ class GetProjectResponse(_message.Message):
     def spec(self) -> _spec_pb2.ProjectSpec:
         """What was asked for it. Contents of secrets are empty."""
 
+    @_builtins.property
+    def secret_times(self) -> _containers.RepeatedCompositeFieldContainer[Global___SecretTime]:
+        """With `with_secret_times`: at most one entry per secret."""
+
     def __init__(
         self,
         *,
         header: _types_pb2.ResponseHeader | None = ...,
         project: Global___Project | None = ...,
         spec: _spec_pb2.ProjectSpec | None = ...,
+        secret_times: _abc.Iterable[Global___SecretTime] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "secret_times", b"secret_times", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
@@ -150,6 +151,10 @@ class ReadHandlers:
         find_project(state.snapshot, request.project)
         spec = project_spec(state.snapshot, request.project)
         reply = GetProjectResponse(project=state.project(request.project), spec=spec)
+        if request.with_secret_times:
+            record = state.snapshot.projects[request.project]
+            times = await Contents(self._environment).secret_times(record)
+            reply = replace(reply, secret_times=times)
         return HandlerResult(reply, state)
 
     async def get_config(self, request: cluster_pb2.GetConfigRequest) -> HandlerResult:
