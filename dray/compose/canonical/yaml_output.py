@@ -10,7 +10,7 @@ import yaml
 from dray.compose.canonical.shape import yaml_view
 from dray.compose.parse.scalars import resolve
 
-__all__ = ["yaml_text"]
+__all__ = ["escape_dollars", "yaml_text"]
 
 _Dumper: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 _WIDTH = 4096  # characters: no value is folded
@@ -40,18 +40,19 @@ def yaml_text(config: Mapping[str, Any], *, escape: bool = True) -> str:
         escape: Whether dollar signs are doubled, so that nothing is replaced when it is read.
     """
     view = yaml_view(config)
-    shown = _escape_dollars(view) if escape else view
+    shown = escape_dollars(view) if escape else view
     text: str = yaml.dump(
         shown, Dumper=_ComposeDumper, sort_keys=False, allow_unicode=True, width=_WIDTH
     )
     return text
 
 
-def _escape_dollars(value: Any) -> Any:
+def escape_dollars(value: Any) -> Any:
+    """Return a copy of a config in which the dollar signs of all values are doubled."""
     if isinstance(value, str):
         return value.replace("$", "$$")
     if isinstance(value, Mapping):
-        return {key: _escape_dollars(inner) for key, inner in value.items()}
+        return {key: escape_dollars(inner) for key, inner in value.items()}
     if isinstance(value, list):
-        return [_escape_dollars(inner) for inner in value]
+        return [escape_dollars(inner) for inner in value]
     return value
