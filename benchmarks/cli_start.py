@@ -26,8 +26,8 @@ COMMANDS: Final = {
     "argparse": ["-c", "import argparse"],
     "help": [DRAY, "--help"],
     "verb help": [DRAY, "config", "--help"],
-    "version": [DRAY, "version"],
-    "version json": [DRAY, "version", "--format", "json"],
+    "version": [DRAY, "version", "--client"],
+    "version json": [DRAY, "version", "--client", "--format", "json"],
 }
 
 

@@ -43,7 +43,7 @@ GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "watch": "deploy a project, and update it when its files change",
         "down": "stop and remove a project, or some of its services",
         "ls": "list projects",
-        "config": "validate a Compose file, and print it in full",
+        "config": "validate and print a Compose file, or what is deployed",
         "import": "migrate stacks from Docker Swarm to this cluster",
     },
     "Service": {
@@ -93,6 +93,7 @@ GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "restore": "restore a cluster from a backup",
         "recover-quorum": "continue with this manager after losing quorum",
         "readdress": "update the cluster after this node's address changed",
+        "daemon": "run this node's daemons, on a host without systemd",
         "scheduler": "run a scheduler on this host",
         "docker-api": "serve the Docker API of the whole cluster",
     },
@@ -103,13 +104,13 @@ GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "token": "create, list and revoke join and login tokens",
         "user": "add, change and remove users",
         "authority": "rotate the cluster's certificate authority (CA)",
-        "secrets": "rotate the key that encrypts the cluster's secrets",
+        "secrets": "list secrets, or rotate the key that encrypts them",
         "secure": "add certificates to a cluster that has none",
     },
     "Other": {
         "schema": "print the JSON Schema of Compose files, for editors",
         "completion": "print a completion script for a shell",
-        "version": "show versions",
+        "version": "show the versions of this command and of the cluster",
     },
 }
 """The sections of `dray --help`: verbs with their one-line summaries."""
@@ -185,7 +186,7 @@ def _meant(arguments: Sequence[str]) -> list[str]:
         case ["help", *rest]:
             return [*rest, "--help"]
         case ["--version" | "-v", *rest]:
-            return ["version", *rest]
+            return ["version", "--client", *rest]
         case same:
             return _move_flags_after_verb(same)
 

@@ -47,7 +47,7 @@ class Layout:
 
     @property
     def logs(self) -> Path:
-        """The log directory of `dray run`'s daemons; under systemd they log to the journal."""
+        """The log directory of `dray daemon`'s daemons; under systemd they log to the journal."""
         return self.data / "log"
 
     @property

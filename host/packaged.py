@@ -1,7 +1,7 @@
 """Implements the hooks that the OS packages run on upgrade and removal, beyond systemd calls.
 
 `python -m dray.cli.machine.packaged restart` after an upgrade, and `stop` before removal, make
-`dray run` restart or stop its daemons. `complete` adds what a node set up by an older release
+`dray daemon` restart or stop its daemons. `complete` adds what a node set up by an older release
 lacks, and is idempotent.
 """
 

@@ -133,7 +133,7 @@ class SetupSteps:
             raise FailedPrecondition(
                 "there is no systemd here to run the daemons",
                 hint=(
-                    "run `dray run` in another terminal, or from your init system, and repeat "
+                    "run `dray daemon` in another terminal, or from your init system, and repeat "
                     "this command"
                 ),
             )

@@ -27,6 +27,7 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     "config": {
         "dray config": "print the merged file, with variables replaced",
         "dray config -q": "only validate it, for example in CI",
+        "dray config --deployed shop": "print shop as the cluster runs it",
     },
     "schema": {"dray schema > compose.schema.json": "save the schema for your editor"},
     "import swarm": {
@@ -105,6 +106,11 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     "node pause": {"dray node pause n2": "keep new tasks off n2"},
     "node activate": {"dray node activate n2": "return n2 to service"},
     "node label": {"dray node label n1 disk=ssd zone-": "set the label disk, and remove zone"},
+    "node taint": {
+        "dray node taint n1 gpu=a100:NoSchedule": "keep new tasks without a toleration off n1",
+        "dray node taint n1 gpu:NoExecute --dry-run": "see which running tasks this would evict",
+        "dray node taint n1 gpu-": "remove the taints with the key gpu",
+    },
     "node rm": {"dray node rm n3": "remove a node that will not come back"},
     "node orphans": {"dray node orphans": "list containers that the cluster does not know"},
     "node rotate-key": {"dray node rotate-key": "rotate the gossip key"},
@@ -133,6 +139,7 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     "recover-quorum": {"dray recover-quorum": "continue with this manager as the only one"},
     "readdress": {"dray readdress --advertise 192.0.2.20": "announce this node's new address"},
     "secure": {"dray secure": "migrate a cluster from an external etcd to mTLS and managed etcd"},
+    "daemon": {"dray daemon": "run the daemons in the foreground, as root"},
     "scheduler": {
         "dray scheduler run": "run a scheduler in the foreground",
         "dray scheduler config": "show each setting and its source",
@@ -165,13 +172,17 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray authority replace": "start a CA rotation",
         "dray authority replace --finish": "stop trusting the old CA",
     },
+    "secrets ls": {"dray secrets ls -p shop": "see which services use each secret, and its age"},
     "secrets show": {"dray secrets show": "check the progress of a rotation"},
     "secrets rotate": {
         "dray secrets rotate": "re-encrypt all secrets with a new key",
         "dray secrets rotate --finish": "delete the old key",
     },
     "completion": {"source <(dray completion bash)": "enable completion in this shell"},
-    "version": {"dray version": "show the version"},
+    "version": {
+        "dray version": "check which nodes still need an upgrade",
+        "dray version --client": "show only this command's version, without connecting",
+    },
 }
 """By command, or by command and action: shell command lines, each with its purpose."""
 

@@ -1,4 +1,8 @@
-"""Validate a Compose file, and print it in full."""
+"""Validate a Compose file, and print it in full.
+
+With --deployed, print what a project runs in the cluster instead. The contents of secrets and
+configs are never printed, and environment values only with --show-values.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from dray.cli.command_line.arguments import add_compose, add_format
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.settings import OutputFormat
 
 if TYPE_CHECKING:
@@ -24,6 +28,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_compose(parser)
     add_format(parser, OutputFormat.YAML, OutputFormat.JSON)
     parser.add_argument("--no-interpolate", action="store_true", help="do not replace variables")
+    parser.add_argument(
+        "--deployed",
+        nargs="?",
+        const="",
+        metavar="PROJECT",
+        help="print a project as the cluster runs it (default: that of the Compose file)",
+    )
+    parser.add_argument(
+        "--show-values",
+        action="store_true",
+        help="with --deployed: also print environment values, and the password hashes of routes",
+    )
     output_modes = parser.add_mutually_exclusive_group()
     output_modes.add_argument(
         "-q",
@@ -49,7 +65,46 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
-    """Load the project and print it, or print all of its errors."""
+    """Print the project of the files or of the cluster, or print all errors of the files."""
+    if given.deployed is not None:
+        return _print_deployed(given, context)
+    if given.show_values:
+        raise UsageError("--show-values needs --deployed", hint="dray config --deployed PROJECT")
+    return _print_files(given, context)
+
+
+def _print_deployed(given: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.command_line.targets import resolve_project
+    from dray.cli.compose.deployed import fetch_deployed
+    from dray.cli.connection import ask
+    from dray.cli.console.render import show_plain
+    from dray.compose.canonical.yaml_output import escape_dollars, yaml_text
+    from dray.compose.export import export_project, hide_values
+
+    if given.quiet or given.check or given.hash is not None or given.no_interpolate:
+        raise UsageError(
+            "--deployed cannot be combined with --quiet, --check, --hash or --no-interpolate"
+        )
+    project = given.deployed or resolve_project(given, context)
+    spec, notes = ask(context, lambda client: fetch_deployed(client, project))
+    config = export_project(spec)
+    if given.services or given.images or given.volumes:
+        _show(config, given, context)
+    else:
+        is_json = context.settings.output_format is OutputFormat.JSON
+        config = config if is_json else escape_dollars(config)
+        if not given.show_values and hide_values(config):
+            notes.append("environment values and password hashes are hidden; add --show-values")
+        if is_json:
+            show_plain(config, OutputFormat.JSON, context.out)
+        else:
+            context.out.write(yaml_text(config, escape=False))
+    for note in notes:
+        context.warn(note)
+    return ExitCode.CONVERGED
+
+
+def _print_files(given: argparse.Namespace, context: Context) -> ExitCode:
     from dataclasses import replace
 
     from dray.cli.compose.files import load_request
@@ -161,8 +216,6 @@ def _digests(config: Mapping[str, Any], wanted: str) -> list[str]:
     """Return a line for each wanted service: its name and a digest of its spec."""
     import hashlib
     import json
-
-    from dray.cli.exit_status import UsageError
 
     services = config["services"]
     names = sorted(services) if wanted == "*" else wanted.split(",")

@@ -48,6 +48,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="KEY=VALUE | KEY-",
         help="KEY=VALUE sets a label, KEY- removes it",
     )
+    _add_taint_arguments(
+        actions.add_parser(
+            "taint",
+            help="list, set and remove taints, which keep services off a node",
+            description="A taint keeps services without a matching x-dray.tolerations entry off "
+            "a node. With NoSchedule, running tasks stay. With NoExecute they are evicted: the "
+            "command lists them and asks first.",
+        )
+    )
     remove = actions.add_parser("rm", help="remove a node permanently")
     remove.add_argument("nodes", nargs="+", metavar="NODE")
     remove.add_argument(
@@ -71,6 +80,22 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     for name, text in _DAEMON_ACTIONS.items():
         # Everything after these words is the daemon's own to read.
         actions.add_parser(name, help=text, add_help=False).takes_rest = True
+
+
+def _add_taint_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("node", metavar="NODE")
+    parser.add_argument(
+        "taints",
+        nargs="*",
+        metavar="TAINT",
+        help="KEY[=VALUE]:NoSchedule or KEY[=VALUE]:NoExecute sets a taint; KEY- or KEY:EFFECT- "
+        "removes it; without any, list the node's taints",
+    )
+    parser.add_argument(
+        "--dry-run", action="store_true", help="only show what would happen to running tasks"
+    )
+    parser.add_argument("-y", "--yes", action="store_true", help="evict tasks without asking")
+    add_format(parser)
 
 
 def run(given: argparse.Namespace, context: Context) -> int:
@@ -148,6 +173,12 @@ def _label(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
+def _taint(given: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.node_taints import run_taint
+
+    return run_taint(given, context)
+
+
 def _update(context: Context, node: str, **changes: Any) -> None:
     from dray.cli.connection import ask
 
@@ -205,6 +236,7 @@ _ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]]
     "pause": _availability_action("PAUSE"),
     "activate": _availability_action("ACTIVE"),
     "label": _label,
+    "taint": _taint,
     "rm": _remove,
     "orphans": _orphans,
     "rotate-key": _rotate_key,

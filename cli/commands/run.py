@@ -1,6 +1,6 @@
 """Run a job now, or run a command in a new container configured like a service.
 
-Without a service name: run this node's daemons until Ctrl-C, on hosts without systemd.
+Without a service name, it is the older spelling of `dray daemon`.
 """
 
 from __future__ import annotations
@@ -8,10 +8,10 @@ from __future__ import annotations
 import argparse
 import contextlib
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.command_line.targets import add_project
+from dray.cli.commands import daemon
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.errors import DrayError, NotFound
@@ -28,8 +28,7 @@ _SIGTERM_STATUS: Final = 128 + 15  # as shells report it
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
-    # Another root directory, for tests.
-    parser.add_argument("--root", type=Path, default=Path("/"), help=argparse.SUPPRESS)
+    daemon.add_arguments(parser)
     add_project(parser)
     parser.add_argument(
         "-d",
@@ -74,7 +73,7 @@ def run(given: argparse.Namespace, context: Context) -> int:
     if not given.target:
         if given.detach or given.interactive or given.tty or given.env or given.entrypoint:
             raise UsageError("no service is given", hint="dray run -it SERVICE sh")
-        return asyncio.run(_run_daemons(given.root.absolute(), context))
+        return daemon.run(given, context)
     if given.command[:1] == ["--"]:
         del given.command[0]
     try:
@@ -176,28 +175,3 @@ def _entrypoint(given: argparse.Namespace) -> list[str]:
         return shlex.split(given.entrypoint or "")
     except ValueError as error:
         raise UsageError(f"--entrypoint {given.entrypoint!r}: {error}") from error
-
-
-async def _run_daemons(root: Path, context: Context) -> ExitCode:
-    import asyncio
-    import signal
-
-    from dray.host.layout import Layout
-    from dray.host.supervision.foreground import run_daemons
-
-    def say(text: str) -> None:
-        print(text, file=context.out, flush=True)
-
-    def end(main: asyncio.Task[object]) -> None:
-        if not main.cancelling():  # a second signal does not disturb the end
-            main.cancel()
-
-    main = asyncio.current_task()
-    assert main is not None
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, end, main)
-    try:
-        await run_daemons(Layout(root), say)
-    except asyncio.CancelledError:
-        say("stopped; containers keep running, and the next `dray run` takes them over")
-    return ExitCode.CONVERGED

@@ -1,20 +1,27 @@
-"""Rotate the key that encrypts secrets in etcd.
+"""List secrets, or rotate the key that encrypts them in etcd.
 
-Run `dray secrets rotate`. When `dray secrets show` reports that nothing needs the old key, run
-`dray secrets rotate --finish`.
+To rotate the key, run `dray secrets rotate`. When `dray secrets show` reports that nothing needs
+the old key, run `dray secrets rotate --finish`.
 """
 
 from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.targets import add_project, explicit_project
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
+if TYPE_CHECKING:
+    from dray.client import Client
+    from dray.views import GetProjectResponse
+
 __all__ = ["add_arguments", "run"]
+
+CONCURRENT_REQUESTS_MAX: Final = 8
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -22,6 +29,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions: Any = parser.add_subparsers(
         title="actions", metavar="ACTION", dest="action", required=True
     )
+    listing = actions.add_parser(
+        "ls", help="list secrets, their ages and the services that use them; never their values"
+    )
+    add_project(listing, default="all projects")
+    add_format(listing)
     add_format(actions.add_parser("show", help="list the keys, and the progress of a replacement"))
     rotate = actions.add_parser("rotate", help="create a new key, and encrypt all secrets with it")
     rotate.add_argument(
@@ -34,6 +46,39 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(given: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
     return _ACTIONS[given.action](given, context)
+
+
+def _list(given: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.connection import ask
+    from dray.cli.views.secrets import SecretsView, list_secrets
+    from dray.clock import SystemClock
+
+    project = explicit_project(given, context)
+    projects = ask(context, lambda client: _fetch_projects(client, project))
+    context.show(SecretsView(list_secrets(projects), SystemClock().unix_s()))
+    return ExitCode.CONVERGED
+
+
+async def _fetch_projects(client: Client, project: str) -> list[GetProjectResponse]:
+    """Return one project with the times of its secrets; for an empty name, all projects."""
+    import asyncio
+    from functools import partial
+
+    from dray.errors import NotFound
+
+    fetch = partial(client.get_project, with_environment=False, with_secret_times=True)
+    if project:
+        return [await fetch(project)]
+    names = [listed.name for listed in (await client.list_projects()).projects]
+    replies = []
+    for start in range(0, len(names), CONCURRENT_REQUESTS_MAX):
+        batch = names[start : start + CONCURRENT_REQUESTS_MAX]
+        for reply in await asyncio.gather(*map(fetch, batch), return_exceptions=True):
+            if not isinstance(reply, BaseException):
+                replies.append(reply)
+            elif not isinstance(reply, NotFound):  # NotFound: it was removed meanwhile
+                raise reply
+    return replies
 
 
 def _show(_given: argparse.Namespace, context: Context) -> ExitCode:
@@ -63,6 +108,7 @@ def _rotate(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 _ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
+    "ls": _list,
     "show": _show,
     "rotate": _rotate,
 }

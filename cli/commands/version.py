@@ -1,29 +1,96 @@
-"""Show the version of this program."""
+"""Show the versions of this command, and of the cluster's schedulers and nodes.
+
+If the cluster does not respond, it prints a warning and the version of this command, and exits
+with 0.
+"""
 
 from __future__ import annotations
 
 import argparse
+from typing import TYPE_CHECKING, Final
 
 from dray import __version__
-from dray.cli.command_line.arguments import add_format
+from dray.cli.command_line.arguments import add_format, duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.cli.settings import DEFAULT_HOSTS, CliSettings
+from dray.errors import DrayError, Unavailable
+
+if TYPE_CHECKING:
+    from dray.cli.views.installation import ComponentVersion
+    from dray.client import Client
 
 __all__ = ["add_arguments", "run"]
 
+CONNECT_TIMEOUT_S: Final = 2.0
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add the verb's arguments."""
+    """Add the command's arguments."""
     add_format(parser)
+    parser.add_argument(
+        "--client", action="store_true", help="only this command's version, as `dray --version`"
+    )
+    parser.add_argument(
+        "--timeout",
+        type=duration_s,
+        default=CONNECT_TIMEOUT_S,
+        metavar="DURATION",
+        help=f"how long to wait for the cluster's first response (default: {CONNECT_TIMEOUT_S:g}s)",
+    )
 
 
-def run(_given: argparse.Namespace, context: Context) -> ExitCode:
-    """Show the client's version."""
+def run(given: argparse.Namespace, context: Context) -> ExitCode:
+    """Show the client's version first, then those that the cluster reports."""
     import platform
 
     from dray.cli.views.installation import ComponentVersion, VersionsView
 
     system = f"{platform.system().lower()}/{platform.machine()}"
-    client = ComponentVersion("client", __version__, platform.python_version(), system)
-    context.show(VersionsView((client,)))
+    components = [ComponentVersion("client", __version__, platform.python_version(), system)]
+    if not given.client and _has_cluster(context.settings, given.timeout):
+        from dray.cli.connection import ask
+
+        try:
+            components += ask(context, lambda client: _fetch_versions(client, given.timeout))
+        except DrayError as error:
+            context.warn(f"warning: the cluster's versions are unknown: {error}")
+    context.show(VersionsView(tuple(components)))
     return ExitCode.CONVERGED
+
+
+def _has_cluster(settings: CliSettings, timeout_s: float) -> bool:
+    """Return whether a cluster is configured, or a scheduler listens at the default address.
+
+    A plain socket is refused at once; gRPC is slow to import and retries.
+    """
+    import socket
+
+    if settings.context or settings.problem or settings.hosts is not DEFAULT_HOSTS:
+        return True
+    (local,) = settings.hosts
+    try:
+        socket.create_connection((local.host, local.port), timeout_s).close()
+    except OSError:
+        return False
+    return True
+
+
+async def _fetch_versions(client: Client, timeout_s: float) -> list[ComponentVersion]:
+    """Return the versions of the schedulers and nodes.
+
+    Only the first call has the short timeout: listing thousands of nodes takes longer.
+    """
+    import asyncio
+
+    from dray.cli.views.installation import list_cluster_versions
+
+    try:
+        async with asyncio.timeout(timeout_s):
+            await client.get_cluster_info()
+    except TimeoutError:
+        raise Unavailable(
+            f"no scheduler responded within {timeout_s:g} s", hint="see `dray status`"
+        ) from None
+    status, listed = await client.get_status(), await client.list_nodes()
+    return list_cluster_versions(status.schedulers, listed.nodes)

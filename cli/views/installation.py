@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
+from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
 
-__all__ = ["ComponentVersion", "CreatedClusterView", "VersionsView"]
+if TYPE_CHECKING:
+    from dray.views import Node, SchedulerStatus
+
+__all__ = ["ComponentVersion", "CreatedClusterView", "VersionsView", "list_cluster_versions"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,12 +47,41 @@ class CreatedClusterView:
 
 @dataclass(frozen=True, slots=True)
 class ComponentVersion:
-    """One program's version: "client", or a scheduler's or node's name, and what it runs on."""
+    """One program's version, and what it runs on; what is not known is empty.
+
+    `component` is "client", "scheduler NAME" or "node NAME".
+    """
 
     component: str
     version: str
     python: str
     platform: str
+
+
+def list_cluster_versions(
+    schedulers: Sequence[SchedulerStatus], nodes: Sequence[Node]
+) -> list[ComponentVersion]:
+    """Return the schedulers, each named after the node at its address if any, then the nodes."""
+    by_address = {node.info.advertise_address: node for node in nodes if node.info}
+    components = []
+    for scheduler in schedulers:
+        node = by_address.get(scheduler.address.host) if scheduler.address else None
+        name = node.record.name if node else scheduler.address or scheduler.scheduler_id
+        components.append(
+            ComponentVersion(f"scheduler {name}", scheduler.version, "", _format_platform(node))
+        )
+    for node in nodes:
+        version = node.info.version if node.info else ""
+        components.append(
+            ComponentVersion(f"node {node.record.name}", version, "", _format_platform(node))
+        )
+    return components
+
+
+def _format_platform(node: Node | None) -> str:
+    if node is None or node.info is None or not node.info.engine_version:  # Docker reports it
+        return ""
+    return f"{node.info.platform.os}/{node.info.platform.architecture}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +93,12 @@ class VersionsView:
     def table(self) -> Table:
         """Return one row for each program."""
         rows = tuple(
-            (component.component, component.version, component.python, component.platform)
+            (
+                component.component,
+                component.version or "unknown",
+                component.python,
+                component.platform,
+            )
             for component in self.components
         )
         return Table(("COMPONENT", "VERSION", "PYTHON", "PLATFORM"), rows)

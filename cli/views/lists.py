@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
+from dray.cli.views.taints import plain_taints
 from dray.cli.views.tasks import revision_of
 from dray.cli.views.text import (
     enum_name,
@@ -152,6 +153,7 @@ class NodesView:
             "version": info.version if info else "",
             "role": _role(node),
             "engine_labels": dict(info.engine_labels) if info else {},
+            "taints": plain_taints(node.record.taints),
         }
 
 

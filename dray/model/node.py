@@ -9,7 +9,7 @@ import enum
 from dataclasses import dataclass
 from typing import Final
 
-from dray.model.extensions import TaintEffect
+from dray.model.extensions import TaintEffect, Toleration
 from dray.model.members import ReachKind
 from dray.model.resources import NodeCapacity
 from dray.model.values import StringMap
@@ -108,6 +108,15 @@ class Taint:
     key: str
     value: str = ""
     effect: TaintEffect = TaintEffect.NO_SCHEDULE
+
+    def is_tolerated(self, tolerations: tuple[Toleration, ...]) -> bool:
+        """Return whether one of the tolerations matches; NO_EXECUTE also covers NO_SCHEDULE."""
+        return any(
+            toleration.key == self.key
+            and toleration.value in ("", self.value)
+            and self.effect in (TaintEffect.NO_SCHEDULE, toleration.effect)
+            for toleration in tolerations
+        )
 
 
 @dataclass(frozen=True, slots=True)

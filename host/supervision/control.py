@@ -1,7 +1,7 @@
-"""Implements the control socket through which other commands send requests to `dray run`.
+"""Implements the control socket through which other commands send requests to `dray daemon`.
 
 Each connection carries one request and one response. It is a socket rather than a file because a
-caller that stops a daemon must learn when it has exited, and whether `dray run` is running at all.
+caller that stops a daemon must learn when it has exited, and whether `dray daemon` runs at all.
 """
 
 from __future__ import annotations
@@ -82,5 +82,5 @@ async def ask(path: Path, question: str) -> str | None:
         except (ConnectionError, TimeoutError):
             response = b""
     if not response.startswith(_RESPONSE_PREFIX):
-        raise Unavailable(f"`dray run` has not answered to {question!r}")
+        raise Unavailable(f"`dray daemon` has not answered to {question!r}")
     return response.removeprefix(_RESPONSE_PREFIX).decode(errors="replace")

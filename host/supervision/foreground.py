@@ -1,4 +1,4 @@
-"""Runs this host's daemons under one foreground process, for `dray run` without systemd."""
+"""Runs this host's daemons under one foreground process, for `dray daemon` without systemd."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def run_daemons(layout: Layout, say: Callable[[str], None]) -> None:
     """Run the configured daemons until cancelled, then stop them in order.
 
     Raises:
-        FailedPrecondition: systemd or another `dray run` manages them.
+        FailedPrecondition: systemd or another `dray daemon` manages them.
     """
     lock = await asyncio.to_thread(_prepare, layout)
     daemons = daemons_of(layout)
@@ -75,5 +75,5 @@ def _prepare(layout: Layout) -> int:
             f"{error.filename}: {error.strerror}", hint="run it as root"
         ) from None
     if lock is None:
-        raise FailedPrecondition("another `dray run` already runs the daemons of this machine")
+        raise FailedPrecondition("another `dray daemon` already runs the daemons of this machine")
     return lock

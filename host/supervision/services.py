@@ -1,4 +1,4 @@
-"""Starts and stops this host's daemons, through systemd or through `dray run`."""
+"""Starts and stops this host's daemons, through systemd or through `dray daemon`."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ EXIT_NOT_LOADED: Final = 5  # exit status of `systemctl stop` for an unknown uni
 IGNORE_DEPENDENCIES: Final = "--job-mode=ignore-dependencies"
 FIRST_SOCKET_FD: Final = 3  # the first descriptor that systemd passes: `sd_listen_fds`
 PACKAGED_UNITS: Final = Path(__file__).parents[1] / "units"
-# `dray run` keeps running through an upgrade. An older release exits, with all its daemons, when it
-# is asked to start one that it does not know.
+# `dray daemon` keeps running through an upgrade. An older release exits, with all its daemons, when
+# it is asked to start one that it does not know.
 _ALWAYS_KNOWN: Final = frozenset({"etcd", "scheduler", "node"})
 
 
@@ -177,7 +177,7 @@ class Systemd:
 
 
 class ForegroundServices:
-    """Controls the daemons through `dray run`, on a host without systemd.
+    """Controls the daemons through `dray daemon`, on a host without systemd.
 
     The settings files determine which daemons a host has, so no other state is kept.
     """
@@ -187,34 +187,34 @@ class ForegroundServices:
         self._socket = control_socket(layout)
 
     async def is_supervisor_running(self) -> bool:
-        """Return whether `dray run` runs on this host now."""
+        """Return whether `dray daemon` runs on this host now."""
         return await ask(self._socket, "") is not None
 
     async def start(self, name: str) -> None:
-        """Let `dray run` start a daemon now; without it, or if it knows none, nothing happens."""
+        """Let `dray daemon` start a daemon now; without it, or for an unknown one, do nothing."""
         if await self._is_known(name):
             await ask(self._socket, f"start {name}")
 
     async def stop(self, name: str) -> None:
-        """Let `dray run` end a daemon until it is started, or its settings are recreated."""
+        """Let `dray daemon` end a daemon until it is started, or its settings are recreated."""
         await ask(self._socket, f"stop {name}")
 
     async def restart(self, name: str) -> None:
-        """Let `dray run` end a daemon and start it again, if it knows it."""
+        """Let `dray daemon` end a daemon and start it again, if it knows it."""
         if await self._is_known(name):
             await ask(self._socket, f"restart {name}")
 
     async def failure(self, name: str) -> str:
         """Return the end of a daemon's log; an empty text if it runs."""
         answer = await ask(self._socket, f"failure {name}")
-        return "nothing starts it on this machine: run `dray run`" if answer is None else answer
+        return "nothing starts it on this machine: run `dray daemon`" if answer is None else answer
 
     async def _is_known(self, name: str) -> bool:
         return name in _ALWAYS_KNOWN or bool(await ask(self._socket, f"has {name}"))
 
 
 def detect_services(layout: Layout) -> Services:
-    """Return systemd's units where systemd is the init system, else what `dray run` runs."""
+    """Return systemd's units where systemd is the init system, else what `dray daemon` runs."""
     return Systemd(layout) if has_systemd(layout) else ForegroundServices(layout)
 
 
@@ -236,7 +236,7 @@ def has_custom_api_unit(units: Path) -> bool:
 
 
 def control_socket(layout: Layout) -> Path:
-    """Return where `dray run` listens to other commands."""
+    """Return where `dray daemon` listens to other commands."""
     return layout.root / "run/dray-run.sock"
 
 

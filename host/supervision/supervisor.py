@@ -1,4 +1,4 @@
-"""Supervises a host's daemons for `dray run`, where no init system does.
+"""Supervises a host's daemons for `dray daemon`, where no init system does.
 
 A daemon runs if its settings file exists. It is restarted with backoff however often it exits,
 because each daemon waits for its own dependencies. Only `stop` ends one.

@@ -181,15 +181,18 @@ async def test_without_it_nothing_runs(machine: Machine) -> None:
     assert not await services.is_supervisor_running()
     for act in (services.start, services.restart, services.stop):
         await act("node")
-    assert "run `dray run`" in await services.failure("node")
+    assert "run `dray daemon`" in await services.failure("node")
 
 
 async def test_a_machine_has_one(machine: Machine) -> None:
-    """A second one would start everything twice; systemd counts as one."""
-    command = (*DRAY, "run", "--root", str(machine.layout.root))
+    """A second one would start everything twice; systemd counts as one.
+
+    The first one is started by the older spelling, `dray run`.
+    """
+    command = (*DRAY, "daemon", "--root", str(machine.layout.root))
     async with machine.run():
         await lines(machine.said, 1)
-        assert "another `dray run`" in await _refused(*command)
+        assert "another `dray daemon`" in await _refused(*command)
     await asyncio.to_thread((machine.layout.root / "run/systemd/system").mkdir, parents=True)
     assert "systemd runs the daemons" in await _refused(*command)
 

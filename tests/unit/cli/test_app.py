@@ -52,14 +52,14 @@ class _Failing(Mapping[str, str]):
 
 def test_version_is_shown_to_people_and_programs(capsys: Capture) -> None:
     """`version` prints a table, or the same facts as JSON or YAML."""
-    assert main(["version"], {}) == ExitCode.CONVERGED
+    assert main(["version", "--client"], {}) == ExitCode.CONVERGED
     table = capsys.readouterr().out
     assert table.splitlines()[0].split() == ["COMPONENT", "VERSION", "PYTHON", "PLATFORM"]
     assert __version__ in table
-    assert main(["version", "--format", "json"], {}) == 0
+    assert main(["version", "--client", "--format", "json"], {}) == 0
     (client,) = json.loads(capsys.readouterr().out)
     assert (client["component"], client["version"]) == ("client", __version__)
-    assert main(["version"], {"DRAY_FORMAT": "yaml"}) == 0
+    assert main(["version", "--client"], {"DRAY_FORMAT": "yaml"}) == 0
     assert capsys.readouterr().out.startswith("- component: client\n")
 
 
@@ -80,8 +80,8 @@ def test_help_and_version_as_other_programs_have_them(capsys: Capture) -> None:
     for arguments, same in (
         (["help"], ["--help"]),
         (["help", "version"], ["version", "--help"]),
-        (["--version"], ["version"]),
-        (["-v", "--format", "json"], ["version", "--format", "json"]),
+        (["--version"], ["version", "--client"]),
+        (["-v", "--format", "json"], ["version", "--client", "--format", "json"]),
     ):
         shown = []
         for each in (arguments, same):
@@ -146,7 +146,7 @@ def test_what_docker_compose_has_before_the_verb(tmp_path: Path, capsys: Capture
     file = tmp_path / "shop.yaml"
     file.write_text("services: {web: {image: busybox}}")
     shown = []
-    assert main(["-p", "shop", "version"], {}) == 0  # where it says nothing
+    assert main(["-p", "shop", "version", "--client"], {}) == 0  # where it says nothing
     capsys.readouterr()
     before = ["-f", str(file), "-p", "shop"]
     for each in ([*before, "config"], ["config", f"--file={file}", "-pshop"], [*before, "convert"]):
@@ -198,8 +198,8 @@ def test_flags_of_everyday_scripts(arguments: list[str]) -> None:
 
 def test_common_options_stand_before_and_after_the_verb() -> None:
     """`--host` works on either side; the one after the verb wins."""
-    assert main(["--host", "10.0.0.1", "version", "--host", "a:1,b:2"], {}) == 0
-    assert main(["--insecure", "version"], {}) == 0
+    assert main(["--host", "10.0.0.1", "version", "--client", "--host", "a:1,b:2"], {}) == 0
+    assert main(["--insecure", "version", "--client"], {}) == 0
 
 
 _FAILURES: list[tuple[BaseException, int, str]] = [
@@ -271,7 +271,7 @@ def test_a_closed_pipe_is_no_error() -> None:
     """When the reader has gone, nothing is said, and the status is that of SIGPIPE."""
     read_end, write_end = os.pipe()
     os.close(read_end)
-    done = _dray("version", stdout=write_end, stderr=subprocess.PIPE)
+    done = _dray("--version", stdout=write_end, stderr=subprocess.PIPE)
     os.close(write_end)
     assert (done.returncode, done.stderr) == (ExitCode.OUTPUT_CLOSED, "")
 
@@ -279,7 +279,7 @@ def test_a_closed_pipe_is_no_error() -> None:
 def test_a_full_disk_is_told() -> None:
     """When the output cannot be written, the status is not success."""
     with Path("/dev/full").open("w") as full:
-        done = _dray("version", stdout=full, stderr=subprocess.PIPE)
+        done = _dray("--version", stdout=full, stderr=subprocess.PIPE)
     assert done.returncode == ExitCode.REFUSED
     assert done.stderr == "dray: cannot write the output: No space left on device\n"
 
@@ -363,7 +363,7 @@ def test_output_of_another_locale(monkeypatch: pytest.MonkeyPatch, is_terminal: 
     stream = io.TextIOWrapper(written, encoding="ascii")
     monkeypatch.setattr(stream, "isatty", lambda: is_terminal)
     monkeypatch.setattr(sys, "stdout", stream)
-    main(["version"], {})
+    main(["--version"], {})
     print("é", end="")
     stream.flush()
     assert written.getvalue().endswith(b"?" if is_terminal else "é".encode())

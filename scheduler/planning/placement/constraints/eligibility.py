@@ -220,9 +220,4 @@ def _is_platform(
 
 def tolerates(tolerations: tuple[Toleration, ...], taints: tuple[Taint, ...]) -> bool:
     """Return whether each taint is tolerated."""
-    return all(any(_covers(toleration, taint) for toleration in tolerations) for taint in taints)
-
-
-def _covers(toleration: Toleration, taint: Taint) -> bool:
-    has_effect = taint.effect is TaintEffect.NO_SCHEDULE or toleration.effect is taint.effect
-    return has_effect and toleration.key == taint.key and toleration.value in ("", taint.value)
+    return all(taint.is_tolerated(tolerations) for taint in taints)

@@ -142,6 +142,7 @@ def test_nodes_have_the_names_that_scripts_rely_on() -> None:
         "version",
         "role",
         "engine_labels",
+        "taints",
     ]
     assert (first["role"], first["engine_labels"]) == ("worker", {})
     assert (first["labels"], first["used"]["cpu_millis"]) == ({"zone": "a"}, 2000)

@@ -1,0 +1,51 @@
+"""Fetches the spec that a project runs, for `dray config --deployed`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from dray.views import RolloutState
+
+if TYPE_CHECKING:
+    from dray.client import Client
+    from dray.model import ProjectSpec
+
+__all__ = ["fetch_deployed"]
+
+_ROLLBACK_STATES: Final = (RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK)
+
+
+async def fetch_deployed(client: Client, project: str) -> tuple[ProjectSpec, list[str]]:
+    """Return a project's spec, and a note for each service whose last update did not complete.
+
+    After an automatic rollback the stored spec is the failed revision, so the revision that the
+    tasks returned to takes its place.
+    """
+    spec = (await client.get_project(project)).spec
+    assert spec is not None
+    services = {service.name: service for service in spec.services}
+    notes = []
+    for service in (await client.list_services(project)).services:
+        name, rollout = service.record.spec.name, service.rollout
+        if name not in services or rollout is None or rollout.state is RolloutState.COMPLETED:
+            continue
+        old, new = rollout.from_revision, rollout.to_revision
+        if new != service.record.revision:
+            continue
+        if rollout.state in _ROLLBACK_STATES:
+            previous = (await client.get_service(project, name, old)).service
+            assert previous is not None
+            replicas = services[name].mode.replicas
+            is_same_mode = previous.record.spec.mode.kind is services[name].mode.kind
+            restored = previous.record.spec
+            services[name] = restored.scaled(replicas) if is_same_mode else restored
+            state = f"is shown at revision {old}: the update to revision {new} failed"
+        else:
+            progress = "paused" if rollout.state is RolloutState.PAUSED else "in progress"
+            state = (
+                f"is shown at revision {new}, but that update is {progress}: "
+                f"{rollout.updated} of {rollout.total} tasks are updated"
+            )
+        notes.append(f"{name} {state} (see `dray diff {project}/{name} {old} {new}`)")
+    return replace(spec, services=tuple(services.values())), notes

@@ -1,0 +1,128 @@
+"""Lists and changes a node's taints for `dray node taint`, and asks before tasks are evicted."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from dray.cli.command_line.taints import edit_taints
+from dray.cli.connection import ask
+from dray.cli.console.confirm import is_confirmed
+from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.views.taints import TaintsView, describe_evictions, describe_update_risk, format_taint
+from dray.cli.views.text import pluralize
+from dray.client import Client, Write
+from dray.errors import FailedPrecondition, NotFound
+from dray.model import ServiceKey, ServiceSpec, SlotKey, Taint, TaintEffect
+from dray.views import Node, RolloutState, SlotState, UpdateNodeResponse
+
+if TYPE_CHECKING:
+    from dray.cli.context import Context
+
+__all__ = ["run_taint"]
+
+
+def run_taint(given: argparse.Namespace, context: Context) -> ExitCode:
+    """List the taints; or print what the edits do to running tasks, and apply them."""
+    node = ask(context, lambda client: client.get_node(given.node)).node
+    assert node is not None
+    name, current = node.record.name, node.record.taints
+    if not given.taints:
+        context.show(TaintsView(current))
+        return ExitCode.CONVERGED
+    wanted = edit_taints(current, given.taints)
+    added = [taint for taint in wanted if taint not in current]
+    removed = [taint for taint in current if taint not in wanted]
+    if not added and not removed:
+        print(f"node {name}: no change", file=context.out)
+        return ExitCode.CONVERGED
+    evictions = ask(context, lambda client: _predict_evictions(client, node, wanted, added))
+    intolerant = ask(context, lambda client: _list_intolerant_slots(client, name, added))
+    if evictions:
+        count = pluralize(len(evictions), "task")
+        print(f"node {name} has {count} without a toleration:", file=context.out)
+        print(*(f"  {line}" for line in evictions), sep="\n", file=context.out, flush=True)
+        if not given.dry_run and not given.yes:
+            _confirm(context, f"Evict {count} from {name}?")
+    if not given.dry_run:
+        ask(context, lambda client: _write_taints(client, node, wanted, is_dry_run=False))
+    for verb, taints in (("removed", removed), ("set", added)):
+        for taint in taints:
+            outcome = f"would be {verb}" if given.dry_run else verb
+            print(f"node {name}: taint {format_taint(taint)} {outcome}", file=context.out)
+    if added:
+        running = "" if evictions else "running tasks stay; "
+        print(f"{running}new tasks need a toleration", file=context.out, flush=True)
+    if intolerant:
+        context.warn(describe_update_risk(name, intolerant))
+    return ExitCode.CONVERGED
+
+
+def _confirm(context: Context, question: str) -> None:
+    if not sys.stdin.isatty():
+        raise UsageError(
+            "nothing was changed: evicting tasks needs confirmation, and this is not a terminal",
+            hint="add --yes, or use NoSchedule to keep running tasks",
+        )
+    if not is_confirmed(context, question):
+        raise FailedPrecondition("nothing was changed")
+
+
+async def _write_taints(
+    client: Client, node: Node, wanted: Sequence[Taint], *, is_dry_run: bool
+) -> UpdateNodeResponse:
+    """Replace all taints in one write, unless the node has changed since it was read."""
+    return await client.update_node(
+        node.record.name,
+        Write(if_revision=node.revision, dry_run=is_dry_run),
+        taints=wanted,
+        taints_removed=sorted({taint.key for taint in node.record.taints}),
+    )
+
+
+async def _predict_evictions(
+    client: Client, node: Node, wanted: Sequence[Taint], added: Sequence[Taint]
+) -> list[str]:
+    """Check the change with a dry run, and describe each task that it would evict."""
+    preview = await _write_taints(client, node, wanted, is_dry_run=True)
+    evicting = [taint for taint in added if taint.effect is TaintEffect.NO_EXECUTE]
+    name = node.record.name
+    plan = None if preview.header.is_observed is False else preview.actions
+    return describe_evictions(name, await _list_intolerant_slots(client, name, evicting), plan)
+
+
+async def _list_intolerant_slots(
+    client: Client, node: str, taints: Sequence[Taint]
+) -> list[SlotKey]:
+    """Return the slots on a node whose service does not tolerate all of the taints.
+
+    The plan alone would miss some: it covers one scheduling round, and needs a leader.
+    """
+    tasks = (await client.list_tasks(node=node)).tasks if taints else ()
+    slots = {
+        task.slot
+        for task in tasks
+        if task.state is not SlotState.COMPLETED and not task.is_stopping
+    }
+    intolerant = set()
+    for key in {slot.service_key for slot in slots}:
+        for spec in await _fetch_live_specs(client, key):
+            if not all(taint.is_tolerated(spec.dray.tolerations) for taint in taints):
+                intolerant.add(key)
+    return sorted(slot for slot in slots if slot.service_key in intolerant)
+
+
+async def _fetch_live_specs(client: Client, key: ServiceKey) -> list[ServiceSpec]:
+    """Return a service's newest spec; unless its last update completed, also the previous one."""
+    services = []
+    with contextlib.suppress(NotFound):  # the service is being removed
+        newest = (await client.get_service(key.project, key.service)).service
+        services.append(newest)
+        rollout = newest.rollout if newest else None
+        if rollout is not None and rollout.state is not RolloutState.COMPLETED:
+            reply = await client.get_service(key.project, key.service, rollout.from_revision)
+            services.append(reply.service)
+    return [service.record.spec for service in services if service]

@@ -1,0 +1,104 @@
+"""Formats the secrets of projects: their names, users and ages, never their contents."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from dray.cli.views.tables import Table
+from dray.cli.views.text import format_age, format_timestamp
+
+if TYPE_CHECKING:
+    from dray.model import ServiceSpec
+    from dray.views import GetProjectResponse
+
+__all__ = ["ListedSecret", "SecretsView", "list_secrets"]
+
+
+@dataclass(frozen=True, slots=True)
+class ListedSecret:
+    """One entry of a project's `secrets:`.
+
+    Attributes:
+        project: The project.
+        key: Its key in the Compose file.
+        name: Its full name in the cluster.
+        is_external: It is a copy of another project's secret.
+        used_by: The services that mount it, or use it as the certificate of a route.
+        updated_unix_s: When the project got its current value; 0: unknown.
+    """
+
+    project: str
+    key: str
+    name: str
+    is_external: bool
+    used_by: tuple[str, ...]
+    updated_unix_s: float
+
+
+def list_secrets(projects: Iterable[GetProjectResponse]) -> list[ListedSecret]:
+    """Return the secrets of projects, in the order of the projects and then by key."""
+    listed = []
+    for reply in projects:
+        spec = reply.spec
+        assert spec is not None
+        times = {time.key: time.updated_unix_s for time in reply.secret_times}
+        users: dict[str, list[str]] = {}
+        for service in spec.services:
+            for key in _secret_keys(service):
+                users.setdefault(key, []).append(service.name)
+        listed += [
+            ListedSecret(
+                spec.name,
+                secret.key,
+                secret.name,
+                secret.external,
+                tuple(users.get(secret.key, ())),
+                times.get(secret.key, 0.0),
+            )
+            for secret in spec.secrets
+        ]
+    return listed
+
+
+def _secret_keys(service: ServiceSpec) -> set[str]:
+    mounted = {mount.source for mount in service.task.container.secrets}
+    return mounted | {route.certificate for route in service.dray.ingress}
+
+
+@dataclass(frozen=True, slots=True)
+class SecretsView:
+    """Secrets; `now_s` is the wall clock."""
+
+    secrets: Sequence[ListedSecret]
+    now_s: float
+
+    def table(self) -> Table:
+        """Return one row per secret."""
+        rows = tuple(
+            (
+                secret.project,
+                secret.key,
+                f"{secret.name} (external)" if secret.is_external else secret.name,
+                format_age(secret.updated_unix_s, self.now_s),
+                ", ".join(secret.used_by),
+            )
+            for secret in self.secrets
+        )
+        columns = ("PROJECT", "SECRET", "NAME", "AGE", "USED BY")
+        return Table(columns, rows, has_notes=True, optional=("NAME",))
+
+    def plain(self) -> object:
+        """Return one object per secret; its keys are stable across versions."""
+        return [
+            {
+                "project": secret.project,
+                "key": secret.key,
+                "name": secret.name,
+                "is_external": secret.is_external,
+                "used_by": list(secret.used_by),
+                "updated": format_timestamp(secret.updated_unix_s) or None,
+            }
+            for secret in self.secrets
+        ]

@@ -1,0 +1,146 @@
+"""`dray version`, `dray secrets ls` and `dray config --deployed` show the cluster's state."""
+
+from __future__ import annotations
+
+import json
+import socket
+
+import pytest
+import yaml
+
+from dray.addresses import HostPort
+from dray.cli import settings
+from dray.cli.app import main
+from dray.cli.commands import version
+from dray.cli.exit_status import ExitCode
+from dray.compose.export import HIDDEN
+from dray.model import (
+    ContainerSpec,
+    EnvVar,
+    FileMount,
+    ImageOptions,
+    ProjectSpec,
+    SecretSpec,
+    ServiceRevision,
+)
+from dray.scheduler.store.core import keys
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.records import RolloutVerdict
+from dray.scheduler.store.interface import Put
+from dray.views import RolloutState
+from tests.builders import a_key, a_service
+from tests.contract.client.rig import cluster, project_of, with_nodes
+from tests.contract.client.test_commands import typed
+from tests.contract.client.test_node_verbs import dray
+
+
+def shop(password: bytes = b"hunter2") -> ProjectSpec:
+    """Return a project with an environment, a secret in use and an unused one."""
+    container = ContainerSpec(
+        ImageOptions("web:1"),
+        environment=(EnvVar("TOKEN", "pa$$"),),
+        secrets=(FileMount("password", "/run/secrets/password"),),
+    )
+    secrets = (
+        SecretSpec("password", "shop_password", content=password),
+        SecretSpec("spare", "shop_spare", content=b"hunter3"),
+    )
+    return ProjectSpec("shop", (a_service("web", container=container),), secrets=secrets)
+
+
+async def test_version_lists_schedulers_and_nodes() -> None:
+    """The client stays first, and all entries have the same keys."""
+    async with cluster() as made:
+        await with_nodes(made, 2)
+        address = made.first.address
+        status, out = await dray(made, "version", "--timeout", "30s", "--format", "json")
+    assert status == 0
+    components = json.loads(out)
+    names = [component["component"] for component in components]
+    assert names == ["client", f"scheduler {address}", "node n1", "node n2"]
+    assert components[-1] == {
+        "component": "node n2",
+        "version": "0.1.0",
+        "python": "",
+        "platform": "linux/amd64",
+    }
+
+
+@pytest.mark.parametrize("is_configured", [False, True], ids=["no cluster", "silent cluster"])
+def test_version_works_without_a_cluster(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, is_configured: bool
+) -> None:
+    """It succeeds with the client alone, and warns only if a cluster was expected."""
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        address = HostPort(*server.getsockname())
+        default_hosts = (address,)
+        for module in (settings, version):
+            monkeypatch.setattr(module, "DEFAULT_HOSTS", default_hosts)
+        if is_configured:
+            server.listen()
+        environment = {"DRAY_HOST": str(address)} if is_configured else {}
+        assert main(["version", "--timeout", "100ms", "--format", "json"], environment) == 0
+    out, err = capsys.readouterr()
+    assert [component["component"] for component in json.loads(out)] == ["client"]
+    assert "no scheduler responded within 0.1 s" in err if is_configured else err == ""
+
+
+async def test_secrets_are_listed_with_users_and_ages() -> None:
+    """The age is that of the value: a deployment resets it only for a secret that changed."""
+    async with cluster() as made, made.client() as client:
+        made.clock.ahead_s = -5 * 86_400
+        await client.apply_project(shop())
+        made.clock.ahead_s = -3 * 3_600
+        await client.apply_project(shop(b"hunter4"))
+        borrowed = SecretSpec("key", "shop_spare", external=True)
+        await client.apply_project(ProjectSpec("blog", (a_service(),), secrets=(borrowed,)))
+        status, out, _ = await typed(made, "secrets", "ls")
+        assert status == 0
+        assert [" ".join(line.split()) for line in out.splitlines()] == [
+            "PROJECT SECRET NAME AGE USED BY",
+            "blog key shop_spare (external) 3 h",
+            "shop password shop_password 3 h web",
+            "shop spare shop_spare 5 d",
+        ]
+        assert "shop_password" not in (await typed(made, "secrets", "ls", "-p", "blog"))[1]
+        assert (await typed(made, "secrets", "ls", "-p", "nope"))[0] == ExitCode.REFUSED
+
+
+async def test_the_deployed_config_hides_values() -> None:
+    """Environment values are printed on request, secrets never."""
+    async with cluster() as made, made.client() as client:
+        await client.apply_project(shop())
+        await client.scale_services("shop", {"web": 3})
+        for flags, token in (((), HIDDEN), (("--show-values",), "pa$$$$")):
+            status, out, err = await typed(made, "config", "--deployed", "shop", *flags)
+            web = yaml.safe_load(out)["services"]["web"]
+            assert (status, web["deploy"]["replicas"]) == (0, 3)
+            assert web["environment"] == {"TOKEN": token}
+            assert "hunter" not in out
+            assert ("--show-values" in err) == (not flags)
+        images = await typed(made, "config", "--deployed", "-p", "shop", "--images")
+        assert images == (0, "web:1\n", "")
+        assert (await typed(made, "config", "--deployed", "nope"))[0] == ExitCode.REFUSED
+        assert (await typed(made, "config", "--deployed", "shop", "-q"))[0] == ExitCode.USAGE
+
+
+@pytest.mark.parametrize(
+    ("state", "image", "note"),
+    [
+        (RolloutState.ROLLED_BACK, "web:1", "the update to revision 2 failed"),
+        (RolloutState.PAUSED, "web:2", "that update is paused"),
+    ],
+)
+async def test_the_deployed_config_after_a_failed_update(
+    state: RolloutState, image: str, note: str
+) -> None:
+    """A revision that was rolled back is the newest one, but not the one that runs."""
+    async with cluster() as made, made.client() as client:
+        for reference in ("web:1", "web:2"):
+            await client.apply_project(project_of(a_service("web", image=reference)))
+        verdict = RolloutVerdict(a_key(), state, ServiceRevision(1), ServiceRevision(2))
+        await made.write(Put(keys.rollout_key(a_key()), encode(verdict)))
+        status, out, err = await typed(made, "config", "--deployed", "shop", "--images")
+        assert (status, out) == (0, f"{image}\n")
+        assert note in err

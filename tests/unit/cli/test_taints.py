@@ -1,0 +1,46 @@
+"""The arguments of `dray node taint` mean what they mean to `kubectl taint`."""
+
+from __future__ import annotations
+
+import pytest
+
+from dray.cli.command_line.taints import edit_taints
+from dray.cli.exit_status import UsageError
+from dray.cli.views.taints import format_taint
+
+CURRENT = edit_taints((), ["gpu=a100:NoSchedule", "gpu:NoExecute"])
+
+
+@pytest.mark.parametrize(
+    ("edit", "expected"),
+    [
+        ("a.io/b:no_execute", "gpu=a100:NoSchedule gpu:NoExecute a.io/b:NoExecute"),
+        ("gpu=h100:NoSchedule", "gpu:NoExecute gpu=h100:NoSchedule"),
+        ("gpu-", ""),
+        ("gpu:NoExecute-", "gpu=a100:NoSchedule"),
+        ("gpu=a100:NoSchedule-", "gpu:NoExecute"),
+    ],
+)
+def test_edits(edit: str, expected: str) -> None:
+    """A taint replaces the one with the same key and effect; a removal takes those that match."""
+    assert " ".join(map(format_taint, edit_taints(CURRENT, [edit]))) == expected
+
+
+@pytest.mark.parametrize(
+    ("edit", "message"),
+    [
+        ("gpu", "is not a taint"),
+        ("gpu=a100", "is not a taint"),
+        (":NoSchedule", "is not a taint"),
+        ("-", "is not a taint"),
+        ("gpu:", "is not an effect"),
+        ("gpu:Never", "is not an effect"),
+        ("gpu:PreferNoSchedule", "is not supported"),
+        ("disk-", "has no taint disk"),
+        ("gpu=h100:NoSchedule-", "has no taint gpu=h100"),
+    ],
+)
+def test_bad_edits_are_refused(edit: str, message: str) -> None:
+    """No effect is assumed, and a misspelled removal does not pass for a success."""
+    with pytest.raises(UsageError, match=message):
+        edit_taints(CURRENT, [edit])
