@@ -116,6 +116,8 @@ class World:
         too_old: Numbers of nodes with an older release.
         ids: Where ids come from.
         volumes: Names of the volumes that nodes report; None: that node has not reported yet.
+        catching_up: Numbers of nodes that have reconnected, and not reported their tasks again.
+        hung_since: Since when engines have not responded, by number of the node.
     """
 
     services: dict[ServiceKey, ServiceRecord]
@@ -140,6 +142,8 @@ class World:
     too_old: set[int] = field(default_factory=set)
     ids: CountingIds = field(default_factory=CountingIds)
     volumes: dict[int, set[str] | None] = field(default_factory=dict)
+    catching_up: set[int] = field(default_factory=set)
+    hung_since: dict[int, float] = field(default_factory=dict)
 
     @classmethod
     def of(cls, *records: ServiceRecord, nodes: int = 3) -> World:
@@ -207,6 +211,8 @@ class World:
                 has_all_volumes=self.volumes.get(number, ()) is not None,
                 lapses_unix_s=self.lapses.get(number, 0.0),
                 has_lapsed=0.0 < self.lapses.get(number, 0.0) <= self.now_unix_s,
+                is_catching_up=number in self.catching_up,
+                engine_away_since_unix_s=self.hung_since.get(number, 0.0),
             )
             for number, condition in self.conditions.items()
             if number not in self.removed
@@ -376,7 +382,7 @@ class World:
         )
         is_ready = (
             self.conditions.get(number) is NodeCondition.READY
-            and number not in self.drained | self.removed
+            and number not in self.drained | self.removed | self.hung_since.keys()
         )
         return replace(
             self.capacities[number],
