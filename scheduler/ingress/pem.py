@@ -14,7 +14,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from dray.access.authority import Authority, PrivateKey, key_pem, new_key
+from dray.access.certificate_info import validity_of
 from dray.errors import InvalidRequest
+from dray.scheduler.ingress.core.renewal import LOCAL_VALIDITY_S
 
 __all__ = [
     "CertificateAndKey",
@@ -39,7 +41,8 @@ _PARSE_ERRORS: Final = (
     x509.ExtensionNotFound,
     x509.UnsupportedGeneralNameType,
 )
-_LOCAL_VALIDITY_S: Final = 90 * 86_400.0
+# Apple's systems refuse a certificate that is valid for more than 825 days.
+_LOCAL_BACKDATING_MAX_S: Final = 365 * 86_400.0
 
 CertificateAndKey = tuple[bytes, bytes]
 """A certificate chain and its private key, both PEM."""
@@ -48,11 +51,16 @@ CertificateAndKey = tuple[bytes, bytes]
 def issue_local_certificate(
     authority: Authority, host: str, now_unix_s: float
 ) -> CertificateAndKey:
-    """Return a server certificate signed by the local CA, and its new key."""
+    """Return a server certificate signed by the local CA, and its new key.
+
+    It is backdated, so that clients accept it even if this clock has jumped ahead.
+    """
     key = new_key()
-    return authority.certify_host(
-        key.public_key(), host, now_unix_s, valid_s=_LOCAL_VALIDITY_S
-    ), key_pem(key)
+    ca_made_unix_s = validity_of(authority.pem).made_unix_s
+    start_unix_s = min(now_unix_s, max(ca_made_unix_s, now_unix_s - _LOCAL_BACKDATING_MAX_S))
+    valid_s = now_unix_s + LOCAL_VALIDITY_S - start_unix_s
+    chain = authority.certify_host(key.public_key(), host, start_unix_s, valid_s=valid_s)
+    return chain, key_pem(key)
 
 
 def certificate_request(key: PrivateKey, host: str) -> bytes:

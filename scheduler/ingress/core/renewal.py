@@ -8,8 +8,9 @@ from typing import Final
 from dray.scheduler.ingress.core.routes import LOCAL_ISSUER, RequiredCertificate
 from dray.scheduler.store.core.records import IngressKey
 
-__all__ = ["backoff_s", "due_unix_s"]
+__all__ = ["LOCAL_VALIDITY_S", "backoff_s", "due_unix_s"]
 
+LOCAL_VALIDITY_S: Final = 90 * 86_400.0  # from the day on which the local CA issues it
 RENEWAL_FRACTION: Final = 2 / 3  # of a certificate's validity
 TRANSIENT_RETRY_S: Final = 5.0  # after a transient error
 # Let's Encrypt allows five failures an hour per name; retries wait 1, 4, 16, … minutes.
@@ -44,10 +45,11 @@ def due_unix_s(
     if key.problem:
         is_misdated = key.failed_unix_s > now_unix_s + BACKOFF_INITIAL_S
         return 0.0 if is_misdated else key.failed_unix_s + backoff_s(key.failures)
-    if (
-        key.issuer == LOCAL_ISSUER and key.begins_unix_s > now_unix_s
-    ):  # other issuers have their own clock
-        return 0.0
+    validity_s = key.ends_unix_s - key.begins_unix_s
+    if key.issuer == LOCAL_ISSUER:  # other issuers have their own clock
+        if key.begins_unix_s > now_unix_s:
+            return 0.0
+        validity_s = min(validity_s, LOCAL_VALIDITY_S)  # the rest is backdating
     if asked.project:
         return math.inf  # a changed secret changes the issuer string
-    return key.begins_unix_s + RENEWAL_FRACTION * (key.ends_unix_s - key.begins_unix_s)
+    return key.ends_unix_s - validity_s + RENEWAL_FRACTION * validity_s

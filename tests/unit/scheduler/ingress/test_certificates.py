@@ -163,3 +163,28 @@ async def test_what_was_dated_by_a_wrong_clock_is_redone() -> None:
     assert keys[IngressKey.AUTHORITY].begins_unix_s < right_s
     assert keys["own.example.com"].failed_unix_s <= clock.unix_s()
     assert keys[unused.name] == unused
+
+
+@pytest.mark.parametrize("jump_days", [70, 300, -100])
+async def test_clients_accept_the_certificate_while_the_leaders_clock_is_wrong(jump_days) -> None:
+    """A renewal is valid by the right time too, and happens once."""
+    clock = ManualClock()
+    store = MemoryStore(MemoryData(clock.monotonic_s))
+    mirror: Any = Stored(store)
+    await mirror.wait_revision(0)
+    running = asyncio.create_task(Certificates(_around(store, mirror, clock)).run())
+    await clock.advance(4.0)
+    right_s = clock.unix_s() + 200 * 86_400.0
+    clock.set_unix(right_s)
+    await clock.advance(4.0)
+
+    clock.set_unix(right_s + jump_days * 86_400.0)
+    await clock.advance(4.0)
+    key = mirror.snapshot.ingress_keys["shop.internal"]
+    await clock.advance(120.0)
+    running.cancel()
+    await asyncio.wait({running})
+    assert mirror.snapshot.ingress_keys["shop.internal"] == key
+    assert key.begins_unix_s < min(right_s, clock.unix_s())
+    assert key.ends_unix_s > max(right_s, clock.unix_s())
+    assert not key.problem
