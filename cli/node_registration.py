@@ -11,7 +11,7 @@ from dray.addresses import HostPort
 from dray.cli.connection import connected
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
-from dray.cli.wait.drained import describe_unmovable_tasks
+from dray.cli.wait.drained import predict_drain_problems
 from dray.errors import DrayError, NotFound
 from dray.model import Availability
 from dray.views import SlotState
@@ -62,7 +62,7 @@ class ClusterNode:
     async def stays(self) -> str:
         """Return which tasks could not move away, as a sentence; empty: all can."""
         with contextlib.suppress(NotFound):
-            return await describe_unmovable_tasks(self._client, self._node_id)
+            return (await predict_drain_problems(self._client, self._node_id)).staying
         return ""
 
     async def drain(self) -> None:

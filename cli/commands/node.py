@@ -138,17 +138,18 @@ def _availability_action(name: str) -> Callable[[argparse.Namespace, Context], E
         from functools import partial
 
         from dray.cli.connection import ask
-        from dray.cli.wait.drained import describe_unmovable_tasks
+        from dray.cli.wait.drained import predict_drain_problems
         from dray.model import Availability
 
         wanted: Availability = Availability[name]
         for node in given.nodes:
             is_drained = wanted is Availability.DRAIN
-            left = ask(context, partial(describe_unmovable_tasks, node=node)) if is_drained else ""
+            predict = partial(predict_drain_problems, node=node)
+            problems = ask(context, predict) if is_drained else ()
             _update(context, node, availability=wanted)
             print(f"node {node}: {wanted.name.lower()}", file=context.out)
-            if left:
-                context.warn(f"node {node}: {left}")
+            for problem in filter(None, problems):
+                context.warn(f"node {node}: {problem}")
         return ExitCode.CONVERGED
 
     return act

@@ -34,7 +34,7 @@ from dray.cli.ui.core.changes import (
     volumes_question,
 )
 from dray.cli.ui.core.usage import service_key
-from dray.cli.wait.drained import describe_unmovable_tasks
+from dray.cli.wait.drained import predict_drain_problems
 from dray.client import Write
 from dray.errors import FailedPrecondition
 from dray.model import Availability
@@ -84,11 +84,11 @@ async def preview_change(
             return revert_question(change, reply.service, is_proven=is_proven)
         case SetAvailability(nodes, wanted):
             actions: list[PlannedAction] = []
-            staying = []
+            staying: list[str] = []
             for node in nodes:
                 actions += (await client.update_node(node, _DRY_RUN, availability=wanted)).actions
                 if wanted is Availability.DRAIN:
-                    staying.append(await describe_unmovable_tasks(client, node))
+                    staying += await predict_drain_problems(client, node)
             return node_question(change, actions, [text for text in staying if text])
         case Start():
             off = tuple(name for name in change.services if _is_off(change.project, name, services))

@@ -1,22 +1,35 @@
-"""Predicts which tasks could not move off a node if it were drained."""
+"""Predicts which tasks a drain would leave on a node, and which would move without their data."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import asyncio
+from collections.abc import Collection, Iterable
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dray.model import Availability
+from dray.anonymous_volumes import parse_anonymous_key
+from dray.errors import DrayError
+from dray.model import Availability, SlotKey
 from dray.views import PlannedActionKind, SlotState
 
 if TYPE_CHECKING:
     from dray.client import Client
 
-__all__ = ["describe_unmovable_tasks"]
+__all__ = ["DrainProblems", "predict_drain_problems"]
 
+STORAGE_TIMEOUT_S: Final = 2.0  # a node is often drained because it does not respond
 _ACTIVE_STATES: Final = frozenset({SlotState.RUNNING, SlotState.STARTING, SlotState.UNHEALTHY})
+_NAMES_MAX: Final = 3
 
 
-async def describe_unmovable_tasks(client: Client, node: str) -> str:
-    """Describe the tasks that could not leave a node if it were drained now; empty if all can.
+class DrainProblems(NamedTuple):
+    """Sentences about the tasks that stay, and about those that lose data; empty: there is none."""
+
+    staying: str = ""
+    data_left_behind: str = ""
+
+
+async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
+    """Return the problems of a drain of a node that begins now.
 
     Call this before the drain: once tasks are moving, they cannot be told from those that stay.
 
@@ -28,25 +41,58 @@ async def describe_unmovable_tasks(client: Client, node: str) -> str:
 
     existing = (await client.get_node(node)).node
     if existing is None or existing.record.availability is Availability.DRAIN:
-        return ""
+        return DrainProblems()
     plan = await client.update_node(node, Write(dry_run=True), availability=Availability.DRAIN)
     if plan.header.is_observed is False:
-        return ""  # without a leader there is no plan
-    leaving = {
-        action.slot
-        for action in plan.actions
-        if action.to_node or action.kind is PlannedActionKind.STOP
+        return DrainProblems()  # without a leader there is no plan
+    moving = {action.slot for action in plan.actions if action.to_node}
+    leaving = moving | {
+        action.slot for action in plan.actions if action.kind is PlannedActionKind.STOP
     }
     tasks = (await client.list_tasks(node=node)).tasks
-    left = [
+    staying = [
         task.slot for task in tasks if task.state in _ACTIVE_STATES and task.slot not in leaving
     ]
-    if not left:
-        return ""
-    services = list(dict.fromkeys(f"{slot.project}/{slot.service}" for slot in left))
-    more = f" and {len(services) - 3} more" if len(services) > 3 else ""
-    what = "1 task stays" if len(left) == 1 else f"{len(left)} tasks stay"
+    with_data = moving & await _slots_with_anonymous_volumes(client, node) if moving else set()
+    return DrainProblems(
+        _describe_staying(staying) if staying else "",
+        _describe_data_left_behind(with_data) if with_data else "",
+    )
+
+
+async def _slots_with_anonymous_volumes(client: Client, node: str) -> set[SlotKey]:
+    """Return the slots that mount an anonymous volume on a node; none if it does not respond."""
+    try:
+        async with asyncio.timeout(STORAGE_TIMEOUT_S):
+            storage = await client.list_storage(node)
+    except (DrayError, TimeoutError):
+        return set()
+    return {
+        SlotKey(volume.project, key.service, key.slot)
+        for volume in storage.volumes
+        if volume.users and (key := parse_anonymous_key(volume.key))
+    }
+
+
+def _describe_staying(slots: Collection[SlotKey]) -> str:
+    services = list(dict.fromkeys(f"{slot.project}/{slot.service}" for slot in slots))
+    count = "1 task stays" if len(slots) == 1 else f"{len(slots)} tasks stay"
     return (
-        f"{what} until another node can take them ({', '.join(services[:3])}{more}); "
+        f"{count} until another node can take them ({_join_some(services)}); "
         f"`dray explain {services[0]}` says why"
     )
+
+
+def _describe_data_left_behind(slots: Collection[SlotKey]) -> str:
+    names = (f"{slot.project}/{slot.service}.{slot.slot}" for slot in sorted(slots))
+    return (
+        f"{_join_some(names)} will start on another node without the data of "
+        f"{'its' if len(slots) == 1 else 'their'} anonymous volumes, which stays here "
+        "(`dray volume ls`)"
+    )
+
+
+def _join_some(names: Iterable[str]) -> str:
+    listed = list(names)
+    more = f" and {len(listed) - _NAMES_MAX} more" if len(listed) > _NAMES_MAX else ""
+    return ", ".join(listed[:_NAMES_MAX]) + more

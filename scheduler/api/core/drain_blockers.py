@@ -39,14 +39,16 @@ def drain_blockers(
         if task.node_id not in drained or task.state is SlotState.STOPPING or task.node_id is None:
             continue
         service = f"{task.slot.project}/{task.slot.service}"
-        reason = memory.pending_reasons.get(task.slot) or memory.notes.get(service)
-        if reason:
-            counts[task.node_id] += 1
-            why.setdefault(task.node_id, reason)
-    is_alone = len(snapshot.nodes) == 1
+        if reason := memory.pending_reasons.get(task.slot):
+            reason = "there is no other node" if len(snapshot.nodes) == 1 else reason
+            why.setdefault(task.node_id, f", until another node can take them: {reason}")
+        elif note := memory.notes.get(service):
+            why.setdefault(task.node_id, f": {note}")
+        else:
+            continue
+        counts[task.node_id] += 1
     return [
         f"{'1 task stays' if count == 1 else f'{count} tasks stay'} on "
-        f"{snapshot.nodes[node_id].name}, which is drained, until another node has room: "
-        + ("there is no other node" if is_alone else why[node_id])
+        f"{snapshot.nodes[node_id].name}, which is drained{why[node_id]}"
         for node_id, count in sorted(counts.items())
     ]

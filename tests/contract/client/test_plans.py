@@ -9,7 +9,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.wait.drained import describe_unmovable_tasks
+from dray.cli.wait import drained
+from dray.cli.wait.drained import predict_drain_problems
 from dray.client import Client, Write
 from dray.errors import InvalidRequest, RevisionConflict
 from dray.model import (
@@ -44,6 +45,8 @@ from dray.views import (
     RebalanceSettings,
     RolloutState,
     SlotState,
+    StorageAnswer,
+    StoredVolume,
 )
 from tests.builders import a_key, a_service, a_slot, a_task, an_id, node_id, reserving, task_id
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
@@ -100,7 +103,7 @@ async def test_what_cannot_leave_a_drained_node_is_told() -> None:
         await made.assign({1: [a_task(1), a_task(2, a_slot(2))]})
         made.report(running(a_task(1)), running(a_task(2, a_slot(2))))
         made.lead()
-        assert await describe_unmovable_tasks(client, "n1") == (
+        assert (await predict_drain_problems(client, "n1")).staying == (
             "2 tasks stay until another node can take them (shop/web); "
             "`dray explain shop/web` says why"
         )
@@ -109,11 +112,50 @@ async def test_what_cannot_leave_a_drained_node_is_told() -> None:
         service = (await client.get_service("shop", "web")).service
         assert service is not None
         assert service.problems == (
-            "2 tasks stay on n1, which is drained, until another node has room: "
+            "2 tasks stay on n1, which is drained, until another node can take them: "
             "there is no other node",
         )
         explained = await client.explain_service("shop", "web")
         assert explained.pending[0].slots == (a_slot(1), a_slot(2))
+
+
+async def test_a_task_that_its_volume_holds_does_not_wait_for_capacity() -> None:
+    """Adding a node would not help, so the message does not suggest it."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 2)
+        await client.apply_project(project_of(a_service("web")))
+        await made.assign({1: [a_task(1)]})
+        made.report(running(a_task(1)))
+        await client.update_node("n1", availability=Availability.DRAIN)
+        made.lead(notes={"shop/web": "volume shop/data keeps web on n1"})
+        problems = (await client.get_service("shop", "web")).service.problems
+        assert "1 task stays on n1, which is drained: volume shop/data keeps web on n1" in problems
+
+
+async def test_a_drain_warns_of_anonymous_volumes_that_stay_behind(monkeypatch) -> None:
+    """Only those count that a moving replica uses; a node that does not respond delays nothing."""
+    volumes = (
+        StoredVolume("a", project="shop", key="web.1.x7k2mq@/data", users=("shop/web.1",)),
+        StoredVolume("b", project="shop", key="web.2.aaaaaa@/data"),
+    )
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 2)
+        await client.apply_project(project_of(a_service("web", replicas=2)))
+        await made.assign({1: [a_task(1), a_task(2, a_slot(2))]})
+        made.report(running(a_task(1)), running(a_task(2, a_slot(2))))
+        made.lead()
+
+        async def list_storage(_client, _node):
+            return StorageAnswer(volumes=volumes)
+
+        monkeypatch.setattr(Client, "list_storage", list_storage)
+        assert (await predict_drain_problems(client, "n1")).data_left_behind == (
+            "shop/web.1 will start on another node without the data of its anonymous volumes, "
+            "which stays here (`dray volume ls`)"
+        )
+        monkeypatch.setattr(Client, "list_storage", lambda *_: asyncio.Event().wait())
+        monkeypatch.setattr(drained, "STORAGE_TIMEOUT_S", 0.0)
+        assert not any(await predict_drain_problems(client, "n1"))
 
 
 async def test_a_drain_tells_what_it_would_move() -> None:
@@ -124,7 +166,7 @@ async def test_a_drain_tells_what_it_would_move() -> None:
         await made.assign({1: [a_task(1)]})
         made.report(running(a_task(1)))
         made.lead()
-        assert not await describe_unmovable_tasks(client, "n1")
+        assert not any(await predict_drain_problems(client, "n1"))
         reply = await client.update_node("n1", DRY, availability=Availability.DRAIN)
         assert reply.node is not None
         assert reply.node.record.availability is Availability.DRAIN

@@ -546,7 +546,7 @@ def test_a_pinned_service_stays_on_a_drained_node() -> None:
     world.drained.add(home)
     plan = world.plan()
     assert plan.actions == ()
-    assert "being drained" in plan.notes[0].message
+    assert "being drained. Options: dray volume move shop/" in plan.notes[0].message
 
 
 # ---- what comes first

@@ -524,8 +524,9 @@ def _waiting_notes(
             yield Note(subject, f"{message}. Options: {RECOVER_COMMAND} {label}")
         elif situation.is_drained(pin.node_id):
             name = situation.node_name(pin.node_id)
-            message = f"its data is on node {name}, which is being drained: its tasks stay there"
-            yield Note(subject, message)
+            label = volume_label(situation.snapshot, pin)
+            message = f"volume {label} keeps {service.service} on {name}, which is being drained"
+            yield Note(subject, f"{message}. Options: dray volume move {label} NODE")
 
 
 def _whereabouts(situation: PlanningContext, pin: VolumePin) -> str:
