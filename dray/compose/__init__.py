@@ -4,39 +4,8 @@
 as a value.
 """
 
-from typing import TYPE_CHECKING
-
-from dray.lazy import importing as _importing
-
-if TYPE_CHECKING:
-    from dray.compose.loading import load
-    from dray.compose.types import (
-        COMPOSE_BYTES_MAX,
-        PROBLEMS_MAX,
-        Build,
-        FileSystem,
-        Loaded,
-        LoadRequest,
-        Position,
-        Problem,
-        Rejected,
-    )
-
-__all__ = [
-    "COMPOSE_BYTES_MAX",
-    "PROBLEMS_MAX",
-    "Build",
-    "FileSystem",
-    "LoadRequest",
-    "Loaded",
-    "Position",
-    "Problem",
-    "Rejected",
-    "load",
-]
+import lazy_loader
 
 # The scheduler uses some checks of this package, and never loads a file.
-__getattr__ = _importing(
-    __name__,
-    {"loading": ("load",), "types": [name for name in __all__ if name != "load"]},
-)
+# The names are listed in `__init__.pyi`; each is imported on first use.
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

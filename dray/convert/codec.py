@@ -64,7 +64,7 @@ _VIEW_MESSAGES: Final[dict[str, Descriptor]] = {
 }
 # The messages that mirror a class of `dray.views`, by its name.
 VIEWED: Final[dict[str, Descriptor]] = {
-    name: _VIEW_MESSAGES[name] for name in views.__all__ if name in _VIEW_MESSAGES
+    name: _VIEW_MESSAGES[name] for name in dir(views) if name in _VIEW_MESSAGES
 }
 # Those of other packages, by the name of their class.
 _REGISTERED: Final[dict[str, Descriptor]] = {}

@@ -26,7 +26,7 @@ __all__ = ["command_line", "library", "missing"]
 
 Described = dict[str, Any]
 # Generated code, which the wire contract holds, and what only the daemons use.
-_NOT_OFFERED: Final = {"api", "lazy", "log", "settings", "tasks"}
+_NOT_OFFERED: Final = {"api", "log", "settings", "tasks"}
 
 
 def library() -> Described:

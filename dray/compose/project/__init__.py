@@ -1,17 +1,6 @@
 """Converts a canonical Compose config to a `ProjectSpec`, through `to_project`."""
 
-from typing import TYPE_CHECKING
+import lazy_loader
 
-from dray.lazy import importing as _importing
-
-if TYPE_CHECKING:
-    from dray.compose.project.conversion import to_project
-    from dray.compose.project.reader import CanonicalView
-    from dray.compose.project.result import Projected
-
-__all__ = ["CanonicalView", "Projected", "to_project"]
-
-__getattr__ = _importing(
-    __name__,
-    {"conversion": ("to_project",), "reader": ("CanonicalView",), "result": ("Projected",)},
-)
+# The names are listed in `__init__.pyi`; each is imported on first use.
+__getattr__, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)

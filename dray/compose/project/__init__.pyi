@@ -1,0 +1,5 @@
+# The public names of this package. Type checkers read this file, and so does `__init__.py`.
+
+from .conversion import to_project as to_project
+from .reader import CanonicalView as CanonicalView
+from .result import Projected as Projected
