@@ -7,8 +7,8 @@ job's result or a rollout's state.
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
-from typing import TypeAlias
+from dataclasses import dataclass, field
+from typing import Final, TypeAlias
 
 from dray.model import ServiceRecord, ServiceRevision, SlotKey, StoreRevision, UpdateOrder
 from dray.names import NodeId, TaskId
@@ -24,6 +24,7 @@ from dray.scheduler.store.core.records import (
 from dray.scheduler.store.core.snapshot import VolumeKey
 
 __all__ = [
+    "UPDATE_REASONS",
     "Action",
     "ActionReason",
     "AssignmentDrop",
@@ -71,6 +72,9 @@ class ActionReason(enum.Enum):
     MOVE_FAILED = "its move failed"
 
 
+UPDATE_REASONS: Final = frozenset({ActionReason.NEW_REVISION, ActionReason.ROLLED_BACK})
+
+
 @dataclass(frozen=True, slots=True)
 class CreateTask:
     """Place a new task for a slot that has none.
@@ -101,12 +105,22 @@ class CreateTask:
 
 @dataclass(frozen=True, slots=True)
 class StopTask:
-    """Tell a node to stop a task, which stays assigned until the node reports that it stopped."""
+    """Tell a node to stop a task, which stays assigned until the node reports that it stopped.
+
+    Attributes:
+        slot: The slot.
+        task_id: The task.
+        node_id: Its node.
+        reason: The reason.
+        next_move: For a singleton, the move that later plans complete. It is never carried out;
+            it shows whether the successor would have a node.
+    """
 
     slot: SlotKey
     task_id: TaskId
     node_id: NodeId
     reason: ActionReason
+    next_move: MoveTask | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

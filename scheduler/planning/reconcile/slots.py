@@ -16,7 +16,7 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from dray.model import AttemptState, ServiceRevision, ServiceSpec, SlotKey, UpdateOrder
 from dray.names import NodeId
@@ -327,7 +327,22 @@ def _replace_singleton(
     if reason is None:
         return ends, []
     if not situation.is_given_up(keep, is_singleton=True):
-        return [*ends, *stop_or_forget_tasks(situation, [keep], reason, is_singleton=True)], []
+        task_id = keep.task.task_id  # the successor gets its id in a later plan
+        move = MoveTask(
+            slot.key,
+            task_id,
+            keep.node_id,
+            task_id,
+            slot.revision,
+            reason,
+            UpdateOrder.STOP_FIRST,
+            slot.pinned_to,
+        )
+        ends += [
+            replace(end, next_move=move) if isinstance(end, StopTask) else end
+            for end in stop_or_forget_tasks(situation, [keep], reason, is_singleton=True)
+        ]
+        return ends, []
     others = [item for item in items if item is not keep]
     is_alone = all(situation.has_ended(item, is_singleton=True) for item in others)
     return ends, _move(situation, slot, keep) if is_alone else []

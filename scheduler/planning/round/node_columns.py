@@ -7,7 +7,7 @@ changed. Snapshots share unchanged objects, so that check is mostly an identity 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
@@ -103,20 +103,20 @@ class NodeColumns:
                 del self._seen[node_id]
         return self._last_view
 
-    def without_task(
-        self, snapshot: Snapshot, node_id: NodeId, task_id: TaskId
+    def without_tasks(
+        self, snapshot: Snapshot, node_id: NodeId, task_ids: Container[TaskId]
     ) -> PlacementNode | None:
-        """Return a node without one of its tasks; None: it is unknown.
+        """Return a node without some of its tasks; None: it is unknown.
 
         Args:
             snapshot: The snapshot of the last view.
             node_id: The node.
-            task_id: The task.
+            task_ids: The tasks.
         """
         seen = self._seen.get(node_id)
         if seen is None or seen.assignment is None or node_id in self.problems:
             return None
-        tasks = tuple(task for task in seen.assignment.tasks if task.task_id != task_id)
+        tasks = tuple(task for task in seen.assignment.tasks if task.task_id not in task_ids)
         assignment = replace(seen.assignment, tasks=tasks)
         return _placement_node(snapshot, replace(seen, assignment=assignment))
 

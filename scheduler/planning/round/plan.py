@@ -22,6 +22,7 @@ from dray.scheduler.planning.reconcile import (
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.round.anonymous_volumes import home_nodes, place_at_home
 from dray.scheduler.planning.round.evictions import eviction_stops
+from dray.scheduler.planning.round.held_updates import hold_unplaceable_updates
 from dray.scheduler.planning.round.node_columns import NodeColumns, build_task_groups
 from dray.scheduler.planning.round.optional_moves import drop_unplaced_rebalancing_moves
 from dray.scheduler.planning.round.steps import Step, build_steps, needs_node
@@ -85,6 +86,7 @@ def plan_round(
         steps_max: Limit of the steps in a round, unless gangs need more.
     """
     plan = reconcile(snapshot, observed, now_unix_s, ids, scope)
+    plan, held_back = hold_unplaceable_updates(snapshot, observed, fleet, plan)
     wanted = [
         action
         for action in plan.actions
@@ -106,11 +108,14 @@ def plan_round(
         plan, placement = fall_back_to_stop_first(
             snapshot, fleet, view, plan, groups, placement, scope
         )
+    if held_back:
+        placement = replace(placement, unplaced=(*placement.unplaced, *held_back))
     actions = (*eviction_stops(snapshot, observed, placement.evictions), *plan.actions)
     steps = build_steps(snapshot, observed, actions, placement, epoch=epoch, now_unix_s=now_unix_s)
     steps, left = _limit_steps(snapshot, steps, steps_max)
     begun = {step.action.task_id for step in steps} if wanted else set()
     waiting = tuple(action.slot for action in wanted if action.task_id not in begun)
+    waiting += tuple(slot for group in held_back for slot in group.slots)
     return RoundPlan(snapshot, observed, plan, placement, tuple(steps), waiting, left)
 
 

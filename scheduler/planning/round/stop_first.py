@@ -23,7 +23,6 @@ from dray.scheduler.planning.placement import (
 )
 from dray.scheduler.planning.reconcile import (
     Action,
-    ActionReason,
     AssignedTask,
     ForgetTask,
     MoveTask,
@@ -34,6 +33,7 @@ from dray.scheduler.planning.reconcile import (
     TaskIndex,
     subject_of,
 )
+from dray.scheduler.planning.reconcile.actions import UPDATE_REASONS
 from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -41,7 +41,6 @@ __all__ = ["fall_back_to_stop_first"]
 
 SLOTS_TRIED_MAX: Final = 50  # slots that are tried in one round; the others wait for the next ones
 _HeldTasks: TypeAlias = Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]
-_UPDATE_REASONS: Final = frozenset({ActionReason.NEW_REVISION, ActionReason.ROLLED_BACK})
 
 
 def fall_back_to_stop_first(
@@ -111,7 +110,7 @@ def _is_unplaced_update(
     return (
         isinstance(action, MoveTask)
         and action.order is UpdateOrder.START_FIRST
-        and action.reason in _UPDATE_REASONS
+        and action.reason in UPDATE_REASONS
         and action.slot in refused
         and action.slot not in evicting
     )
@@ -121,7 +120,7 @@ def _fits_without(
     snapshot: Snapshot, fleet: NodeColumns, view: ClusterView, action: MoveTask, group: TaskGroup
 ) -> bool:
     """Return whether the new task would fit on the old one's node without the old one."""
-    node = fleet.without_task(snapshot, action.old_node_id, action.old_task_id)
+    node = fleet.without_tasks(snapshot, action.old_node_id, {action.old_task_id})
     if node is None:
         return False
     result = place(update_view(view, [node]), [group])

@@ -353,6 +353,39 @@ def test_an_update_that_only_waits_for_its_own_old_task_stops_that_first(
     assert leader.running("web") == [1, 2]
 
 
+NOWHERE = Placement((PlacementConstraint("node.hostname", ConstraintOp.EQUAL, "n99"),))
+
+
+@pytest.mark.parametrize("is_singleton", [False, True])
+@pytest.mark.parametrize("change", [{"placement": NOWHERE}, {"reservations": reserving(cpus=5)}])
+def test_a_stop_first_update_that_fits_nowhere_keeps_the_old_task(change, is_singleton) -> None:
+    """The slot is reported as unplaced, and a corrected revision replaces the task."""
+    leader = Leader(2, ROOM)
+    dray = ServiceExtensions(singleton=is_singleton)
+    leader.ask(a_record(a_service(dray=dray)))
+    leader.settle()
+    before = leader.tasks()
+    leader.ask(a_record(a_service(image="web:2", dray=dray, **change), revision=2))
+    planned = leader.round()
+    assert leader.tasks() == before
+    assert [group.slots for group in planned.placement.unplaced] == [planned.waiting]
+    assert planned.waiting == (before[0].slot,)
+    leader.ask(a_record(a_service(image="web:2", dray=dray), revision=3))
+    leader.settle()
+    assert [task.service_revision for task in leader.tasks()] == [3]
+
+
+def test_services_that_swap_their_reservations_are_not_held_back() -> None:
+    """Each new task fits only when both old ones have exited."""
+    leader = Leader(1, ROOM)
+    leader.ask(asking("a", 1, 3), asking("b", 1, 1))
+    leader.settle()
+    leader.ask(*(replace(record, revision=2) for record in (asking("a", 1, 1), asking("b", 1, 3))))
+    assert leader.round().waiting == ()
+    leader.settle()
+    assert [task.service_revision for task in leader.tasks()] == [2, 2]
+
+
 def test_an_update_with_room_starts_the_new_task_first() -> None:
     """One more node: nothing is stopped before its successor runs."""
     leader = Leader(3, ROOM)
