@@ -154,7 +154,7 @@ def main(
 
 def _run(arguments: Sequence[str], environment: Mapping[str, str] | None) -> int:
     parser = _parser()
-    parser.words = _meant(arguments)
+    parser.words = _expand_aliases(arguments)
     given, rest = parser.parse_known_args(parser.words)
     verb: str | None = given.verb
     if rest:
@@ -180,7 +180,7 @@ def _run(arguments: Sequence[str], environment: Mapping[str, str] | None) -> int
     return status
 
 
-def _meant(arguments: Sequence[str]) -> list[str]:
+def _expand_aliases(arguments: Sequence[str]) -> list[str]:
     """Rewrite the conventional spellings `help`, `--version` and `-v` into dray's own."""
     match list(arguments):
         case ["help", *rest]:
@@ -373,12 +373,12 @@ def _parser() -> _Parser:
 
 def help_of(verb: str) -> str:
     """Return the help of a verb."""
-    return _whole(verb).format_help()
+    return _build_full_parser(verb).format_help()
 
 
 def actions_of(verb: str) -> dict[str, str]:
     """Return the actions of a verb such as `node`, each with its help. Most verbs have none."""
-    actions = _whole(verb).actions
+    actions = _build_full_parser(verb).actions
     return (
         {}
         if actions is None
@@ -386,7 +386,7 @@ def actions_of(verb: str) -> dict[str, str]:
     )
 
 
-def _whole(verb: str) -> _VerbParser:
+def _build_full_parser(verb: str) -> _VerbParser:
     """Return the parser of a verb with all of its arguments."""
     parser = _VerbParser(prog=f"dray {verb}")
     module = _module(verb)

@@ -26,7 +26,7 @@ async def log_replies(
         DrayError: It was refused, or the cluster was never reached.
     """
     clock, positions = SystemClock(), LogPositions()
-    began_s, rest, has_answered, has_begun = clock.unix_s(), query, False, False
+    started_s, rest, has_answered, has_begun = clock.unix_s(), query, False, False
     while True:
         try:
             async for reply in stream(rest):
@@ -41,5 +41,5 @@ async def log_replies(
             if not query.follow or not (error.retryable or is_outage):
                 raise
         if has_begun or query.tail == 0:  # else the last lines are still to come
-            rest = positions.rest_of(query, began_s)
+            rest = positions.rest_of(query, started_s)
         await clock.sleep(AGAIN_S)

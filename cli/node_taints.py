@@ -25,15 +25,15 @@ if TYPE_CHECKING:
 __all__ = ["run_taint"]
 
 
-def run_taint(given: argparse.Namespace, context: Context) -> ExitCode:
+def run_taint(args: argparse.Namespace, context: Context) -> ExitCode:
     """List the taints; or print what the edits do to running tasks, and apply them."""
-    node = ask(context, lambda client: client.get_node(given.node)).node
+    node = ask(context, lambda client: client.get_node(args.node)).node
     assert node is not None
     name, current = node.record.name, node.record.taints
-    if not given.taints:
+    if not args.taints:
         context.show(TaintsView(current))
         return ExitCode.CONVERGED
-    wanted = edit_taints(current, given.taints)
+    wanted = edit_taints(current, args.taints)
     added = [taint for taint in wanted if taint not in current]
     removed = [taint for taint in current if taint not in wanted]
     if not added and not removed:
@@ -45,13 +45,13 @@ def run_taint(given: argparse.Namespace, context: Context) -> ExitCode:
         count = pluralize(len(evictions), "task")
         print(f"node {name} has {count} without a toleration:", file=context.out)
         print(*(f"  {line}" for line in evictions), sep="\n", file=context.out, flush=True)
-        if not given.dry_run and not given.yes:
+        if not args.dry_run and not args.yes:
             _confirm(context, f"Evict {count} from {name}?")
-    if not given.dry_run:
+    if not args.dry_run:
         ask(context, lambda client: _write_taints(client, node, wanted, is_dry_run=False))
     for verb, taints in (("removed", removed), ("set", added)):
         for taint in taints:
-            outcome = f"would be {verb}" if given.dry_run else verb
+            outcome = f"would be {verb}" if args.dry_run else verb
             print(f"node {name}: taint {format_taint(taint)} {outcome}", file=context.out)
     if added:
         running = "" if evictions else "running tasks stay; "

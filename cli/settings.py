@@ -132,7 +132,7 @@ class CliSettings:
             )
         values = _file_values(environ) | from_environment | from_flags
         is_color = not (environ.get("NO_COLOR") or flags.get("no_color"))
-        settings = _checked(values, environ, is_color=is_color)
+        settings = _validate_settings(values, environ, is_color=is_color)
         return replace(settings, context=saved, problem=problem)
 
 
@@ -172,7 +172,7 @@ def _context_values(saved: SavedContext) -> dict[str, tuple[Any, str]]:
     }
 
 
-def _checked(
+def _validate_settings(
     values: Mapping[str, tuple[Any, str]], environ: Mapping[str, str], *, is_color: bool
 ) -> CliSettings:
     files = {name: _path(values.get(name)) for name in _TLS}
@@ -246,7 +246,7 @@ def _file_values(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
         raise UsageError(f"cannot read {path}: {error.strerror}") from error
     if len(content) > CONFIG_BYTES_MAX:
         raise UsageError(f"{path} is larger than {CONFIG_BYTES_MAX} bytes")
-    values = _parsed(path, content)
+    values = _parse_file(path, content)
     unknown = sorted(values.keys() - _IN_FILE)
     if unknown:
         known = ", ".join(name for name in _VARIABLES if name in _IN_FILE)
@@ -254,7 +254,7 @@ def _file_values(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
     return {name: (value, str(path)) for name, value in values.items()}
 
 
-def _parsed(path: Path, content: bytes) -> dict[str, Any]:
+def _parse_file(path: Path, content: bytes) -> dict[str, Any]:
     from dray.toml_text import parse_toml
 
     try:

@@ -61,7 +61,7 @@ class Logs:
         self, query: LogQuery, lines: _LineEncoder
     ) -> AsyncGenerator[bytes, None]:
         """Yield encoded lines; when following, retry while the cluster is unavailable."""
-        began_s, positions, rest = self._clock.unix_s(), LogPositions(), query
+        started_s, positions, rest = self._clock.unix_s(), LogPositions(), query
         has_begun = False
         missing: list[str] = []
         while True:
@@ -85,7 +85,7 @@ class Logs:
                     missing.append(str(error))
                     break
             if has_begun or query.tail == 0:  # else the last lines are still to come
-                rest = positions.rest_of(query, began_s)
+                rest = positions.rest_of(query, started_s)
             await self._clock.sleep(_RETRY_INTERVAL_S)
         if missing and not lines.how.is_raw:
             yield frame(SYSTEM_ERROR, "\n".join(missing).encode())

@@ -30,7 +30,7 @@ from dray.docker_api.core.names import (
 )
 from dray.docker_api.core.requests import get_integer, get_object, get_string, parse_body
 from dray.docker_api.core.routes import Route
-from dray.docker_api.core.service_requests import ServiceRequest, changed_service, new_service
+from dray.docker_api.core.service_requests import ServiceRequest, apply_service_changes, new_service
 from dray.docker_api.core.values import object_id
 from dray.docker_api.reads import ReadHandlers
 from dray.docker_api.replies import HandlerResult, Reply, json_reply
@@ -124,7 +124,7 @@ class WriteHandlers:
                     continue  # it was changed between the two
                 names = _names_of(stored, project)
                 known = await self._known_names(client)
-                wanted = changed_service(record.spec, request, names, known)
+                wanted = apply_service_changes(record.spec, request, names, known)
                 force = get_integer(get_object(request, "TaskTemplate"), "ForceUpdate") or 0
                 is_forced = force != record.spec.task.force
                 replicas = _replicas_if_only_scaled(record, wanted)
@@ -227,13 +227,13 @@ class WriteHandlers:
         section = _SECTIONS[type(entry)]
         async with self._cluster.client() as client:
             await self._get_project(client, project)
-            if await self._found(client, entry.name, type(entry)) is not None:
+            if await self._find_object(client, entry.name, type(entry)) is not None:
                 raise AlreadyExists(f"{section[:-1]} {entry.name} already exists")
             await self._apply_partial(client, _project_with(project, entry))
 
     async def _update(self, target: Route, entry: ConfigSpec | SecretSpec) -> HandlerResult:
         async with self._cluster.client() as client:
-            resource = await self._found(client, target.name, type(entry))
+            resource = await self._find_object(client, target.name, type(entry))
             if resource is None:
                 raise NotFound(f"{_SECTIONS[type(entry)][:-1]} {target.name} not found")
             _check_version(target, resource.stored.project.revision)
@@ -248,7 +248,7 @@ class WriteHandlers:
     async def _remove_entry(self, term: str, kind: type[_Entry]) -> HandlerResult:
         section = _SECTIONS[kind]
         async with self._cluster.client() as client:
-            resource = await self._found(client, term, kind)
+            resource = await self._find_object(client, term, kind)
             if resource is None:
                 if term in self._removed:
                     return Reply(b"", 204)
@@ -353,7 +353,7 @@ class WriteHandlers:
         projects = await self._cluster.projects(client)
         return known_names(stored.spec for stored in projects if not stored.project.is_removing)
 
-    async def _found(
+    async def _find_object(
         self, client: Client, term: str, kind: type[_Entry]
     ) -> _ProjectResource | None:
         """Return a network, secret or config by its id or name; None: there is none."""

@@ -77,8 +77,8 @@ def _from_variable(text: str, warn: _Warn) -> Mapping[str, _Entry]:
         auths = _get_object(json.loads(text), "auths")
         return {str(key): _normalize_entry(entry) for key, entry in auths.items()}
     except (ValueError, TypeError) as error:
-        why = "no JSON" if isinstance(error, json.JSONDecodeError) else str(error)
-        warn(f"warning: {AUTH_CONFIG_VARIABLE} is not used: {why}")
+        reason = "no JSON" if isinstance(error, json.JSONDecodeError) else str(error)
+        warn(f"warning: {AUTH_CONFIG_VARIABLE} is not used: {reason}")
         return {}
 
 

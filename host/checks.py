@@ -31,7 +31,7 @@ from dray.host.core.host_facts import (
 from dray.host.core.requirements import check_requirements
 from dray.host.layout import Layout
 from dray.host.live_restore import engine_info
-from dray.machine.admin_firewall import active_tools, listed_ports
+from dray.machine.admin_firewall import active_tools, read_open_ports
 from dray.machine.core.firewall_rules import closed_ports
 from dray.machine.core.packages import PACKAGES
 from dray.machine.core.ranges import HostRoute
@@ -96,7 +96,7 @@ async def run_preflight_checks(
 
 def default_address(root: Path = Path("/")) -> str:
     """Return the IPv4 address of the host's outward interface; empty if that is ambiguous."""
-    device = proc.outward_device(_routes(root))
+    device = proc.default_interface(_routes(root))
     if device:
         with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
             request = struct.pack("256s", device.encode()[:15])
@@ -119,7 +119,7 @@ def _inspect_host(
         services=_detect_init_system(root),
         programs=programs,
         etcd_version=_etcd_version() if "etcd" in programs & {*plan.programs} else "",
-        missing_requirements=tuple(_lacking_modules("etcd" in plan.programs)),
+        missing_requirements=tuple(_missing_modules("etcd" in plan.programs)),
         python=sys.executable,
         engine=engine,
         kernel=_probe_kernel(root, programs) if is_root else KernelFacts(),
@@ -176,7 +176,7 @@ def _etcd_version() -> str:
     return ""
 
 
-def _lacking_modules(is_manager: bool) -> Iterator[str]:
+def _missing_modules(is_manager: bool) -> Iterator[str]:
     """Yield the requirements of the daemons that this Python does not have."""
     extras = "node|scheduler" if is_manager else "node"
     try:
@@ -320,5 +320,5 @@ def _firewalled_ports(ports: Sequence[str]) -> dict[str, tuple[str, ...]]:
     closed = {}
     for tool in active_tools():
         with contextlib.suppress(DrayError):
-            closed[tool] = closed_ports(ports, tool, listed_ports(tool))
+            closed[tool] = closed_ports(ports, tool, read_open_ports(tool))
     return closed

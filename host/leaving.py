@@ -151,18 +151,18 @@ async def leave(parts: LeaveActions, wishes: LeaveOptions) -> CleanupResult:
 
 
 async def _leave_store(
-    store: StoreMembership, say: Callable[[str], None], *, is_forced: bool
+    store: StoreMembership, report: Callable[[str], None], *, is_forced: bool
 ) -> None:
     try:
         await store.leave()
     except DrayError as error:
         if not is_forced:
             raise
-        say(f"etcd still counts this machine as a member: {error.message}")
+        report(f"etcd still counts this machine as a member: {error.message}")
 
 
 async def _wait_until_drained(
-    registry: NodeRegistration, timeout_s: float, say: Callable[[str], None]
+    registry: NodeRegistration, timeout_s: float, report: Callable[[str], None]
 ) -> None:
     """Wait until no task is left, reporting each change.
 
@@ -175,11 +175,11 @@ async def _wait_until_drained(
             while services := await registry.services():
                 text = _describe_tasks(services)
                 if text != last_text:
-                    say(f"waiting for {text} to move away")
+                    report(f"waiting for {text} to move away")
                     last_text = text
                 await asyncio.sleep(POLL_INTERVAL_S)
     except asyncio.CancelledError:
-        say("the node stays drained: run the command again, or undo it: `dray node activate`")
+        report("the node stays drained: run the command again, or undo it: `dray node activate`")
         raise
     except TimeoutError:
         raise DeadlineExceeded(

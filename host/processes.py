@@ -55,13 +55,13 @@ async def start_process(
         raise FailedPrecondition(f"{name} cannot be started: {place}: {error.strerror}") from error
 
 
-async def stop_process(process: asyncio.subprocess.Process, limit_s: float) -> bool:
+async def stop_process(process: asyncio.subprocess.Process, timeout_s: float) -> bool:
     """Send SIGTERM, then SIGKILL after the timeout; return whether SIGTERM sufficed."""
     if process.returncode is None:
         with contextlib.suppress(ProcessLookupError):
             process.send_signal(signal.SIGTERM)
     try:
-        async with asyncio.timeout(limit_s):
+        async with asyncio.timeout(timeout_s):
             await process.wait()
     except TimeoutError:
         process.kill()

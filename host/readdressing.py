@@ -71,7 +71,7 @@ class Readdressing:
         self,
         layout: Layout,
         services: Services,
-        say: Callable[[str], None],
+        report: Callable[[str], None],
         confirms: Callable[[str], bool],
     ) -> None:
         """Prepare without changing anything.
@@ -79,12 +79,12 @@ class Readdressing:
         Args:
             layout: The host's paths.
             services: Controls its daemons.
-            say: Prints progress and warnings.
+            report: Prints progress and warnings.
             confirms: Asks the user whether to continue without the managers that it is given.
         """
         self._layout = layout
         self._confirm = confirms
-        self._steps = SetupSteps(layout, services, say)
+        self._steps = SetupSteps(layout, services, report)
         self._steps.takes_over = True
 
     async def run(self, host: HostPort | None, address: str, *, is_alone: bool) -> ReaddressResult:

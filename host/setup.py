@@ -85,9 +85,9 @@ class JoinedNode:
 class Setup:
     """Runs `dray init`, `dray join` and `dray secure` on one host."""
 
-    def __init__(self, layout: Layout, services: Services, say: Callable[[str], None]) -> None:
-        """Prepare without changing anything; `say` prints progress and warnings."""
-        self._steps = SetupSteps(layout, services, say)
+    def __init__(self, layout: Layout, services: Services, report: Callable[[str], None]) -> None:
+        """Prepare without changing anything; `report` prints progress and warnings."""
+        self._steps = SetupSteps(layout, services, report)
         self._layout = layout
 
     async def init(
@@ -164,7 +164,7 @@ class Setup:
     async def wait_for_rejoined_nodes(self, made: CreatedCluster) -> tuple[str, ...]:
         """Wait until all nodes have rejoined; return the names of those missing at timeout."""
         clock = self._steps.clock
-        began_s, ready_count = clock.monotonic_s(), 0
+        started_s, ready_count = clock.monotonic_s(), 0
         async with Client([HostPort(made.address, API_PORT)], tls=made.admin) as client:
             while True:
                 with contextlib.suppress(Unavailable, DeadlineExceeded):  # etcd is adding a member
@@ -173,7 +173,7 @@ class Setup:
                     if len(nodes) - len(missing) != ready_count:
                         ready_count = len(nodes) - len(missing)
                         self._steps.say(f"{ready_count} of {len(nodes)} machines have certificates")
-                    if not missing or clock.monotonic_s() - began_s > REJOIN_TIMEOUT_S:
+                    if not missing or clock.monotonic_s() - started_s > REJOIN_TIMEOUT_S:
                         return tuple(sorted(node.record.name for node in missing))
                 await clock.sleep(1.0)
 
@@ -197,7 +197,7 @@ class Setup:
         async with Client([host], tls=made.admin) as client:
             for kind in (TokenKind.WORKER, TokenKind.MANAGER):
                 token = Token.new(made.authority)
-                token_ca = token.own_authority(self._steps.clock.unix_s())
+                token_ca = token.derive_ca(self._steps.clock.unix_s())
                 await client.create_token(token_ca.pem, kind)
                 tokens.append(token.text)
         worker, manager = tokens

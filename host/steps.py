@@ -36,7 +36,7 @@ from dray.host.store.members import has_etcd_data
 from dray.host.store.settings import store_settings
 from dray.host.supervision.services import ForegroundServices, Services
 from dray.model import NodeCondition
-from dray.node.agent.disk.data_directory import own_node_id
+from dray.node.agent.disk.data_directory import load_or_create_node_id
 from dray.ports import API_PORT, STORE_PORT
 from dray.tls import Tls
 from dray.views import TokenKind
@@ -68,11 +68,11 @@ class HostOptions:
 class SetupSteps:
     """The setup steps for one host."""
 
-    def __init__(self, layout: Layout, services: Services, say: Callable[[str], None]) -> None:
-        """Prepare without changing anything; `say` prints progress and warnings."""
+    def __init__(self, layout: Layout, services: Services, report: Callable[[str], None]) -> None:
+        """Prepare without changing anything; `report` prints progress and warnings."""
         self.layout = layout
         self.services = services
-        self.say = say
+        self.say = report
         self.clock = SystemClock()
         self.takes_over = False
         """Whether the host is in the cluster already, and its daemons run."""
@@ -266,7 +266,7 @@ class SetupSteps:
             if not known or node_id in known:
                 return self.issued(authority, Identity(IdentityKind.NODE, node_id))
             token = Token.new(authority.key.public_key())
-            token_ca = token.own_authority(self.clock.unix_s())
+            token_ca = token.derive_ca(self.clock.unix_s())
             await client.create_token(token_ca.pem, TokenKind.WORKER, uses_max=1)
         return (await join_with_token(host, token.text, node_id=node_id, node_name=name)).tls
 
@@ -338,7 +338,7 @@ class SetupSteps:
         Raises:
             FailedPrecondition: It does not run, or is not ready after `READY_TIMEOUT_S`.
         """
-        began_s = self.clock.monotonic_s()
+        started_s = self.clock.monotonic_s()
         down_since_s = None
         while True:
             reason = ""
@@ -354,7 +354,7 @@ class SetupSteps:
             down_since_s = (down_since_s or now_s) if failure else None
             if down_since_s is not None and now_s - down_since_s > DAEMON_DOWN_TIMEOUT_S:
                 raise FailedPrecondition(f"{name} does not run; its last output:\n{failure}")
-            if now_s - began_s > READY_TIMEOUT_S:
+            if now_s - started_s > READY_TIMEOUT_S:
                 suffix = f": {reason}" if reason else ""
                 raise FailedPrecondition(
                     f"{name} is not ready after {READY_TIMEOUT_S / 60:.0f} minutes{suffix}",
@@ -366,7 +366,7 @@ class SetupSteps:
 
     def node_id(self) -> str:
         """Return this host's permanent node id, creating it on first use."""
-        return own_node_id(self.layout.node_data, self.clock.unix_s())
+        return load_or_create_node_id(self.layout.node_data, self.clock.unix_s())
 
     def issued(self, authority: Authority, identity: Identity) -> Tls:
         """Issue a certificate from the CA, with a new key."""

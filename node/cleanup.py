@@ -143,12 +143,12 @@ async def clean_up(former: Former, *, remove_volumes: bool = False) -> Remains:
     return remains
 
 
-def _lock_data_directory(folder: Path) -> int:
+def _lock_data_directory(directory: Path) -> int:
     """Return the lock descriptor that keeps a daemon from starting; -1 without a directory."""
-    if not folder.is_dir():
+    if not directory.is_dir():
         return -1
     try:
-        return lock_directory(folder)
+        return lock_directory(directory)
     except FailedPrecondition as error:
         raise FailedPrecondition(
             f"a node daemon is still running on this machine: {error.message}",

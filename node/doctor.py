@@ -21,7 +21,7 @@ from dray.node.agent.disk.data_directory import Disk
 from dray.node.certificate.doctor import certificate_problems
 from dray.node.clones import COPY_HINT, copy_problem, read_host
 from dray.node.interfaces import NetworkConfig, NetworkPeer
-from dray.node.network.core.observed import ObservedNetwork, strays
+from dray.node.network.core.observed import ObservedNetwork, unattached_interfaces
 from dray.node.network.core.plan import Plan, Step, StepKind, docker_network, plan
 from dray.node.network.core.table.ruleset import BASE_CHAINS, TUNNEL
 from dray.node.network.docker_network import OPEN_OPTION, EngineNetworks
@@ -36,7 +36,7 @@ from dray.node.network.peer_paths import reduced_mtus
 from dray.node.settings import NodeSettings
 from dray.superseded import read_superseded
 
-__all__ = ["Examination", "diagnose", "examine", "report", "shell_command"]
+__all__ = ["Examination", "check_host", "diagnose", "report", "shell_command"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ async def diagnose(settings: NodeSettings, out: TextIO) -> int:
         )
     engine = EngineNetworks(Path(settings.docker_host.removeprefix("unix://")))
     try:
-        return report(replace(await examine(config, engine), access=access), out)
+        return report(replace(await check_host(config, engine), access=access), out)
     finally:
         await engine.close()
 
@@ -104,7 +104,7 @@ def _membership_problems(settings: NodeSettings) -> list[tuple[str, str]]:
     return results
 
 
-async def examine(config: NetworkConfig, engine: EngineNetworks) -> Examination:
+async def check_host(config: NetworkConfig, engine: EngineNetworks) -> Examination:
     """Examine the machine without changing anything.
 
     Raises:
@@ -117,7 +117,7 @@ async def examine(config: NetworkConfig, engine: EngineNetworks) -> Examination:
     try:
         network = await engine.find()
         ends = await engine.list_veth_indexes() if network is not None else ()
-        loose = strays(observed.links, ends)
+        loose = unattached_interfaces(observed.links, ends)
         opens = await engine.opens_networks()
         docker_chains = await asyncio.to_thread(kernel.docker_chains) if opens else {}
         observed = replace(

@@ -30,7 +30,7 @@ class NetworkReconciler:
         self._log = log
         self._is_reconfigured = asyncio.Event()
 
-    def reconfigured(self) -> None:
+    def mark_reconfigured(self) -> None:
         """Note that the node has another configuration."""
         self._is_reconfigured.set()
 

@@ -482,7 +482,7 @@ class _Node:
             self._gossip.join(config.gossip_seeds)
         if config.removed_nodes:
             self._gossip.remove(config.removed_nodes)
-        self._network_keeper.reconfigured()
+        self._network_keeper.mark_reconfigured()
 
     async def _reconcile_network(self) -> None:
         """Keep the host's network in sync with the node's configuration and gossip."""

@@ -13,12 +13,14 @@ INTERRUPT_GRACE_S: Final = 1.0  # for an interrupted command to remove partial o
 ERROR_CHARS_MAX: Final = 500
 
 
-async def run_and_get_error(argv: Sequence[str], limit_s: float, told: bytes | None = None) -> str:
+async def run_and_get_error(
+    argv: Sequence[str], timeout_s: float, told: bytes | None = None
+) -> str:
     """Run a command; return why it failed, or an empty string on success.
 
     Args:
         argv: The command.
-        limit_s: The timeout. On timeout or cancellation the command is interrupted.
+        timeout_s: The timeout. On timeout or cancellation the command is interrupted.
         told: Its standard input; None: no input.
     """
     try:
@@ -31,10 +33,10 @@ async def run_and_get_error(argv: Sequence[str], limit_s: float, told: bytes | N
     except OSError as error:
         return f"{error.filename or argv[0]}: {error.strerror}"
     try:
-        async with asyncio.timeout(limit_s):
+        async with asyncio.timeout(timeout_s):
             _, stderr = await process.communicate(told)
     except TimeoutError:
-        return f"not done after {limit_s / 60:.0f} minutes"
+        return f"not done after {timeout_s / 60:.0f} minutes"
     finally:
         await _interrupt(process)
     if not process.returncode:

@@ -198,7 +198,7 @@ async def migrate_between_stores(
 
 
 def _token_record(token: Token, kind: TokenKind, admin: str, now_unix_s: float) -> TokenRecord:
-    token_ca = token.own_authority(now_unix_s)
+    token_ca = token.derive_ca(now_unix_s)
     join_token = JoinToken(
         token_id_of(token_ca.key.public_key()),
         kind,
@@ -216,9 +216,9 @@ async def _announce(store: Store, record: MoveRecord, clock: Clock) -> None:
         FailedPrecondition: No leader does. Nothing has changed.
     """
     await store.commit(Txn((), (Put(MOVING, encode(record)),)))
-    began_s = clock.monotonic_s()
+    started_s = clock.monotonic_s()
     while (await store.get(MOVING)).item is not None:
-        if clock.monotonic_s() - began_s > ANNOUNCE_TIMEOUT_S:
+        if clock.monotonic_s() - started_s > ANNOUNCE_TIMEOUT_S:
             await store.commit(Txn((), (Delete(MOVING),)))
             raise FailedPrecondition(
                 "the nodes cannot be informed: no scheduler leads, or it is an older release",
@@ -256,9 +256,9 @@ async def close(store: Store, clock: Clock) -> None:
     outcome = await store.commit(Txn((compare,), writes))
     if not isinstance(outcome, Committed):
         raise FailedPrecondition("the cluster was changed at the same time", hint="run it again")
-    began_s = clock.monotonic_s()
+    started_s = clock.monotonic_s()
     while running := await _running_schedulers(store, outcome.revision):
-        if clock.monotonic_s() - began_s > SCHEDULER_EXIT_TIMEOUT_S:
+        if clock.monotonic_s() - started_s > SCHEDULER_EXIT_TIMEOUT_S:
             await reopen(store)
             raise FailedPrecondition(
                 f"the scheduler at {running[0]} does not stop: it is an older release",

@@ -91,7 +91,7 @@ class NetLab:
         text += f"    type filter hook forward priority 0;\n{body}  }}\n}}\n"
         run(["ip", "netns", "exec", self.hub, "nft", "-f", "-"], text)
 
-    def lose(self, percent: int) -> None:
+    def mark_disconnected(self, percent: int) -> None:
         """Drop this share of all packets."""
         self.rules(f"numgen random mod 100 < {percent} drop")
 

@@ -120,7 +120,7 @@ def _deaths(
 def loss(cluster: Cluster, rng: random.Random, plan: Plan) -> Figures:
     """Lose a quarter of all packets for two minutes; everybody lives."""
     cluster.heard.clear()
-    cluster.lab.lose(LOSS_PERCENT)
+    cluster.lab.mark_disconnected(LOSS_PERCENT)
     cluster.read(plan.loss_s)
     cluster.lab.rules()
     return {"percent": LOSS_PERCENT, "seconds": plan.loss_s, **_false_alarms(cluster)}

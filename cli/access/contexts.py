@@ -39,11 +39,11 @@ def config_directory(environment: Mapping[str, str]) -> Path:
 class Contexts:
     """The contexts that one user has saved on this host."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         """Store contexts in a directory, normally `config_directory`."""
-        self._directory = folder
-        self._current_file = folder / "context"
-        self._contexts_directory = folder / "contexts"
+        self._directory = directory
+        self._current_file = directory / "context"
+        self._contexts_directory = directory / "contexts"
 
     def in_use(self) -> str:
         """Return the name of the context in use; empty: none is."""

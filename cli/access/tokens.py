@@ -94,7 +94,7 @@ async def create_token(
         DrayError: The cluster refuses.
     """
     token = Token.new(authority)
-    certificate = token.own_authority(SystemClock().unix_s()).pem
+    certificate = token.derive_ca(SystemClock().unix_s()).pem
     reply = await client.create_token(certificate, kind, user=user, ttl_s=ttl_s, uses_max=uses_max)
     assert reply.token is not None, "a token without what is kept of it"
     # The CA may have been rotated since this host got its certificate.

@@ -32,11 +32,11 @@ def completion_kind(words: Sequence[str]) -> str:
     Args:
         words: The command line before the word that is completed, without `dray`.
     """
-    from dray.cli.app import VERBS, _whole
+    from dray.cli.app import VERBS, _build_full_parser
 
     if not words or words[0] not in VERBS:
         return ""
-    parser: Any = _whole(words[0])
+    parser: Any = _build_full_parser(words[0])
     rest = list(words[1:])
     if parser.actions is not None:
         if not rest or rest[0] not in parser.actions.choices:
@@ -80,7 +80,7 @@ def names(context: Context, kind: str) -> list[str]:
     return sorted(filter(_SHELL_SAFE.fullmatch, KINDS[kind](context))) if kind in KINDS else []
 
 
-def _ask(context: Context, question: Callable[[Client], Awaitable[_T]]) -> _T:
+def _query_cluster(context: Context, question: Callable[[Client], Awaitable[_T]]) -> _T:
     """Run a query against the cluster with a short timeout.
 
     Raises:
@@ -108,7 +108,7 @@ def _list_services(context: Context) -> list[str]:
     try:
         return local_services(context)
     except UsageError:
-        services = _ask(context, lambda client: client.list_services()).services
+        services = _query_cluster(context, lambda client: client.list_services()).services
         return [f"{service.record.project}/{service.record.spec.name}" for service in services]
 
 
@@ -127,7 +127,7 @@ def _list_tasks(context: Context) -> list[str]:
         )
         project = resolve_project(given, context)
     try:
-        tasks = _ask(context, lambda client: client.list_tasks(project)).tasks
+        tasks = _query_cluster(context, lambda client: client.list_tasks(project)).tasks
     except DrayError:
         return services  # fall back to the Compose file's services
     slots = [task.slot for task in tasks]
@@ -153,16 +153,20 @@ def _list_volumes(context: Context) -> list[str]:
             if not is_anonymous(v)
         }
 
-    return list(_ask(context, of))
+    return list(_query_cluster(context, of))
 
 
 def _list_nodes(context: Context) -> list[str]:
-    return [node.record.name for node in _ask(context, lambda client: client.list_nodes()).nodes]
+    return [
+        node.record.name
+        for node in _query_cluster(context, lambda client: client.list_nodes()).nodes
+    ]
 
 
 def _list_projects(context: Context) -> list[str]:
     return [
-        project.name for project in _ask(context, lambda client: client.list_projects()).projects
+        project.name
+        for project in _query_cluster(context, lambda client: client.list_projects()).projects
     ]
 
 

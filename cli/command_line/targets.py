@@ -74,7 +74,7 @@ def add_project(
 
 
 def parse_target(
-    text: str, given: argparse.Namespace, context: Context, *, has_slot: bool = True
+    text: str, args: argparse.Namespace, context: Context, *, has_slot: bool = True
 ) -> ServiceTarget:
     """Parse `[PROJECT/]SERVICE[.SLOT]`, or without `has_slot` `[PROJECT/]SERVICE`.
 
@@ -90,7 +90,7 @@ def parse_target(
         raise UsageError(f"{text!r} does not name a service", hint=f"write [PROJECT/]SERVICE{slot}")
     if not project:
         try:
-            project = resolve_project(given, context)
+            project = resolve_project(args, context)
         except NoProject as error:
             raise NoProject(
                 f"it is not clear which project the service {service!r} belongs to: there is no "
@@ -101,7 +101,7 @@ def parse_target(
 
 
 def parse_services(
-    texts: Sequence[str], given: argparse.Namespace, context: Context
+    texts: Sequence[str], args: argparse.Namespace, context: Context
 ) -> tuple[str, list[str]]:
     """Return the project that `[PROJECT/]SERVICE`s are of, and their names.
 
@@ -109,8 +109,8 @@ def parse_services(
         UsageError: One is malformed, they are of several projects, or no project can be determined.
     """
     if not texts:
-        return resolve_project(given, context), []
-    targets = [parse_target(text, given, context, has_slot=False) for text in texts]
+        return resolve_project(args, context), []
+    targets = [parse_target(text, args, context, has_slot=False) for text in texts]
     projects = {target.project for target in targets}
     if len(projects) > 1:
         raise UsageError(
@@ -120,25 +120,25 @@ def parse_services(
     return projects.pop(), [target.service for target in targets]
 
 
-def resolve_project(given: argparse.Namespace, context: Context) -> str:
+def resolve_project(args: argparse.Namespace, context: Context) -> str:
     """Return the project's name from the flags, the environment or the Compose file.
 
     Raises:
         UsageError: None of them names a project.
     """
     environment = dict(context.settings.environment)
-    name: str = given.project_name or environment.get("COMPOSE_PROJECT_NAME", "")
-    return name or _project_name_from_file(given, environment)
+    name: str = args.project_name or environment.get("COMPOSE_PROJECT_NAME", "")
+    return name or _project_name_from_file(args, environment)
 
 
-def explicit_project(given: argparse.Namespace, context: Context) -> str:
+def explicit_project(args: argparse.Namespace, context: Context) -> str:
     """Return the project that the flags select; empty if no such flag is given.
 
     Raises:
         UsageError: The flags are given but identify no project.
     """
-    has_flags = given.project_name or given.files or given.env_files or given.project_directory
-    return resolve_project(given, context) if has_flags else ""
+    has_flags = args.project_name or args.files or args.env_files or args.project_directory
+    return resolve_project(args, context) if has_flags else ""
 
 
 def local_services(context: Context) -> list[str]:
@@ -151,12 +151,12 @@ def local_services(context: Context) -> list[str]:
     return sorted(_read_compose_config(given, dict(context.settings.environment))["services"])
 
 
-def _project_name_from_file(given: argparse.Namespace, environment: dict[str, str]) -> str:
-    return str(_read_compose_config(given, environment)["name"])
+def _project_name_from_file(args: argparse.Namespace, environment: dict[str, str]) -> str:
+    return str(_read_compose_config(args, environment)["name"])
 
 
 def _read_compose_config(
-    given: argparse.Namespace, environment: dict[str, str]
+    args: argparse.Namespace, environment: dict[str, str]
 ) -> Mapping[str, Any]:
     """Return the canonical config of the selected Compose file."""
     from dray.cli.compose.files import load_request  # brings the loader of Compose files: 30 ms
@@ -165,11 +165,11 @@ def _read_compose_config(
 
     files = DiskFiles()
     flags = argparse.Namespace(
-        files=given.files,
+        files=args.files,
         project_name=None,
-        project_directory=given.project_directory,
+        project_directory=args.project_directory,
         profiles=["*"],
-        env_files=given.env_files,
+        env_files=args.env_files,
         allow_ignored=True,
     )
     try:

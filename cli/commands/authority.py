@@ -39,12 +39,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    return _ACTIONS[given.action](given, context)
+    return _ACTIONS[args.action](args, context)
 
 
-def _show(_given: argparse.Namespace, context: Context) -> ExitCode:
+def _show(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.authority import AuthorityView
     from dray.clock import SystemClock
@@ -54,16 +54,16 @@ def _show(_given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _replace(given: argparse.Namespace, context: Context) -> ExitCode:
+def _replace(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.access.contexts import Contexts, config_directory
     from dray.cli.access.renewal import renew
     from dray.cli.connection import ask
     from dray.cli.exit_status import UsageError
     from dray.cli.views.text import pluralize
 
-    if given.force and not given.finish:
+    if args.force and not args.finish:
         raise UsageError("--force goes with --finish")
-    if not given.finish:
+    if not args.finish:
         replaced = ask(context, lambda client: client.replace_authority())
         new = replaced.authorities[0]
         print(f"authority {new.authority_id}: signs new certificates from now on", file=context.out)
@@ -82,7 +82,7 @@ def _replace(given: argparse.Namespace, context: Context) -> ExitCode:
     if (saved := context.settings.context) is not None:  # renew first, or this user is locked out
         contexts = Contexts(config_directory(dict(context.settings.environment)))
         ask(context, lambda client: renew(client, saved, contexts))
-    reply = ask(context, lambda client: client.retire_authorities(force=given.force))
+    reply = ask(context, lambda client: client.retire_authorities(force=args.force))
     print(f"authority {reply.authorities[0].authority_id}: the only trusted one", file=context.out)
     if reply.nodes:
         context.warn(f"these machines have to join again: {', '.join(reply.nodes)}")

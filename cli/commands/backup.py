@@ -34,7 +34,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Write the backup, then remove older ones if that was asked for."""
     from pathlib import Path
 
@@ -51,21 +51,21 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.host.store.key_file import read_key_file
 
     now_s = SystemClock().unix_s()
-    path = Path(given.file)
+    path = Path(args.file)
     is_directory = path.is_dir()
-    if given.keep is not None and (given.keep < 1 or not is_directory):
+    if args.keep is not None and (args.keep < 1 or not is_directory):
         raise UsageError("--keep needs a folder, and a number above 0")
     secret: Secret
-    if given.key_file is not None:
-        secret = read_key_file(Path(given.key_file))
+    if args.key_file is not None:
+        secret = read_key_file(Path(args.key_file))
     else:
-        secret = passphrase(given.passphrase_file, is_new=True)
-    if given.keep is not None:
+        secret = passphrase(args.passphrase_file, is_new=True)
+    if args.keep is not None:
         remove_partial_backups(path, now_s)
     file = path / backup_name(now_s) if is_directory else path
     backup(file, secret, Layout(), now_s)
     print(f"{file}: {bytes_text(file.stat().st_size)}", file=context.out)
-    if given.keep is not None:
-        for removed in prune_backups(path, given.keep, file):
+    if args.keep is not None:
+        for removed in prune_backups(path, args.keep, file):
             print(f"{removed}: removed", file=context.out)
     return ExitCode.CONVERGED

@@ -93,10 +93,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("words", nargs=argparse.REMAINDER, metavar="WORD …", help="with `names`")
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Print the script, or names."""
-    if given.shell == "names" or given.shell in KINDS:
-        kind = completion_kind(given.words) if given.shell == "names" else given.shell
+    if args.shell == "names" or args.shell in KINDS:
+        kind = completion_kind(args.words) if args.shell == "names" else args.shell
         context.out.writelines(f"{name}\n" for name in names(context, kind))
         return ExitCode.CONVERGED
     from dray.cli.app import VERBS, actions_of, help_of
@@ -112,10 +112,10 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
                 (verb, action): _long_options(text) for action, text in action_helps.items()
             }
         options[verb,] = _long_options(help_of(verb))
-    if given.shell == "fish":
+    if args.shell == "fish":
         context.out.write(_fish_script(quoted, actions, options))
         return ExitCode.CONVERGED
-    name, form = ("words", _BASH_TEMPLATE) if given.shell == "bash" else ("found", _ZSH_TEMPLATE)
+    name, form = ("words", _BASH_TEMPLATE) if args.shell == "bash" else ("found", _ZSH_TEMPLATE)
     patterns = {_case_pattern(words): flags for words, flags in options.items()}
     cases = {"options": _case_branches(name, patterns), "actions": _case_branches(name, actions)}
     described = " ".join(f"'{verb}:{text}'" for verb, text in quoted.items())

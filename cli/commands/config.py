@@ -64,16 +64,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Print the project of the files or of the cluster, or print all errors of the files."""
-    if given.deployed is not None:
-        return _print_deployed(given, context)
-    if given.show_values:
+    if args.deployed is not None:
+        return _print_deployed(args, context)
+    if args.show_values:
         raise UsageError("--show-values needs --deployed", hint="dray config --deployed PROJECT")
-    return _print_files(given, context)
+    return _print_files(args, context)
 
 
-def _print_deployed(given: argparse.Namespace, context: Context) -> ExitCode:
+def _print_deployed(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import resolve_project
     from dray.cli.compose.deployed import fetch_deployed
     from dray.cli.connection import ask
@@ -81,19 +81,19 @@ def _print_deployed(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.compose.canonical.yaml_output import escape_dollars, yaml_text
     from dray.compose.export import export_project, hide_values
 
-    if given.quiet or given.check or given.hash is not None or given.no_interpolate:
+    if args.quiet or args.check or args.hash is not None or args.no_interpolate:
         raise UsageError(
             "--deployed cannot be combined with --quiet, --check, --hash or --no-interpolate"
         )
-    project = given.deployed or resolve_project(given, context)
+    project = args.deployed or resolve_project(args, context)
     spec, notes = ask(context, lambda client: fetch_deployed(client, project))
     config = export_project(spec)
-    if given.services or given.images or given.volumes:
-        _show(config, given, context)
+    if args.services or args.images or args.volumes:
+        _show(config, args, context)
     else:
         is_json = context.settings.output_format is OutputFormat.JSON
         config = config if is_json else escape_dollars(config)
-        if not given.show_values and hide_values(config):
+        if not args.show_values and hide_values(config):
             notes.append("environment values and password hashes are hidden; add --show-values")
         if is_json:
             show_plain(config, OutputFormat.JSON, context.out)
@@ -104,7 +104,7 @@ def _print_deployed(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _print_files(given: argparse.Namespace, context: Context) -> ExitCode:
+def _print_files(args: argparse.Namespace, context: Context) -> ExitCode:
     from dataclasses import replace
 
     from dray.cli.compose.files import load_request
@@ -113,22 +113,22 @@ def _print_files(given: argparse.Namespace, context: Context) -> ExitCode:
 
     files = DiskFiles()
     environment = dict(context.settings.environment)
-    request = load_request(given, environment, str(Path.cwd()), files)
-    request = replace(request, interpolate=not given.no_interpolate)
+    request = load_request(args, environment, str(Path.cwd()), files)
+    request = replace(request, interpolate=not args.no_interpolate)
     reading = read_project(request, files)
     canonical = reading.canonical
     if canonical is None or (reading.problems and not request.interpolate):
         return _refuse(reading.sorted_problems(), context)
     if request.interpolate:
-        is_full = given.check or given.quiet
-        says_ignored = not given.quiet and (given.check or request.allow_ignored)
+        is_full = args.check or args.quiet
+        says_ignored = not args.quiet and (args.check or request.allow_ignored)
         status = _check(
             reading, canonical, request, context, is_full=is_full, says_ignored=says_ignored
         )
-        if status is not ExitCode.CONVERGED or given.check:
+        if status is not ExitCode.CONVERGED or args.check:
             return status
-    if not given.quiet and not given.check:
-        _show(canonical.config, given, context)
+    if not args.quiet and not args.check:
+        _show(canonical.config, args, context)
     return ExitCode.CONVERGED
 
 
@@ -184,19 +184,19 @@ def _list_refusals(refused: Iterable[Problem], context: Context) -> None:
         context.warn(f"refused: {problem}")
 
 
-def _show(config: Mapping[str, Any], given: argparse.Namespace, context: Context) -> None:
-    if given.services:
+def _show(config: Mapping[str, Any], args: argparse.Namespace, context: Context) -> None:
+    if args.services:
         _print_lines(context, sorted(config["services"]))
-    elif given.images:
+    elif args.images:
         name = config["name"]
         services = config["services"].items()
         _print_lines(
             context, [service.get("image") or f"{name}-{key}" for key, service in services]
         )
-    elif given.volumes:
+    elif args.volumes:
         _print_lines(context, sorted(config.get("volumes") or ()))
-    elif given.hash is not None:
-        _print_lines(context, _digests(config, given.hash))
+    elif args.hash is not None:
+        _print_lines(context, _digests(config, args.hash))
     else:
         from dray.cli.console.render import show_plain
         from dray.compose.canonical.shape import json_view
@@ -205,7 +205,7 @@ def _show(config: Mapping[str, Any], given: argparse.Namespace, context: Context
         if context.settings.output_format is OutputFormat.JSON:
             show_plain(json_view(config), OutputFormat.JSON, context.out)
         else:
-            context.out.write(yaml_text(config, escape=not given.no_interpolate))
+            context.out.write(yaml_text(config, escape=not args.no_interpolate))
 
 
 def _print_lines(context: Context, lines: list[str]) -> None:

@@ -36,13 +36,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     remove.add_argument("names", nargs="+", metavar="NAME")
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
     contexts = Contexts(config_directory(dict(context.settings.environment)))
-    return _ACTIONS[given.action](given, context, contexts)
+    return _ACTIONS[args.action](args, context, contexts)
 
 
-def _list(_given: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+def _list(_args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
     saved_contexts = []
     for name in contexts.names():
         try:
@@ -63,8 +63,8 @@ def _show(saved_contexts: list[Any], context: Context) -> None:
     )
 
 
-def _use(given: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
-    saved = contexts.read(given.name)
+def _use(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+    saved = contexts.read(args.name)
     contexts.use(saved.name)
     print(f"context {saved.name}: in use", file=context.out)
     for variable in ("DRAY_CONTEXT", "DRAY_HOST", "DRAY_TLS_CERT"):
@@ -73,10 +73,10 @@ def _use(given: argparse.Namespace, context: Context, contexts: Contexts) -> Exi
     return ExitCode.CONVERGED
 
 
-def _select_context(given: argparse.Namespace, context: Context, contexts: Contexts) -> Any:
+def _select_context(args: argparse.Namespace, context: Context, contexts: Contexts) -> Any:
     """Return the named context, or the current one."""
-    if given.name:
-        return contexts.read(given.name)
+    if args.name:
+        return contexts.read(args.name)
     if context.settings.problem is not None:
         raise context.settings.problem
     if context.settings.context is None:
@@ -84,19 +84,19 @@ def _select_context(given: argparse.Namespace, context: Context, contexts: Conte
     return context.settings.context
 
 
-def _show_one(given: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
-    _show([_select_context(given, context, contexts)], context)
+def _show_one(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+    _show([_select_context(args, context, contexts)], context)
     return ExitCode.CONVERGED
 
 
-def _renew(given: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+def _renew(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
     import dataclasses
 
     from dray.cli.access.renewal import renew
     from dray.cli.connection import ask
     from dray.cli.views.text import format_timestamp
 
-    saved = _select_context(given, context, contexts)
+    saved = _select_context(args, context, contexts)
     if context.settings.context == saved:  # `--host` may name where the cluster is now
         saved = dataclasses.replace(saved, hosts=context.settings.hosts)
     settings = dataclasses.replace(
@@ -119,8 +119,8 @@ def _renew(given: argparse.Namespace, context: Context, contexts: Contexts) -> E
     return ExitCode.CONVERGED
 
 
-def _remove(given: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
-    for name in given.names:
+def _remove(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+    for name in args.names:
         contexts.remove(name)
         print(f"context {name}: removed", file=context.out)
     return ExitCode.CONVERGED

@@ -21,7 +21,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(_given: argparse.Namespace, context: Context) -> ExitCode:
+def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the costs, from the nodes' `price` labels."""
     from dray.cli.connection import ask
     from dray.cli.settings import OutputFormat

@@ -25,17 +25,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("target", metavar="TARGET", help="PATH, or [PROJECT/]SERVICE[.SLOT]:PATH")
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Copy the files and print their size."""
-    source, target = parse_copy_sides(given, "dray cp ./file web:/srv/, or dray cp web:/srv/file .")
+    source, target = parse_copy_sides(args, "dray cp ./file web:/srv/, or dray cp web:/srv/file .")
 
     import asyncio
 
-    return asyncio.run(_copy(given, context, source, target))
+    return asyncio.run(_copy(args, context, source, target))
 
 
 def parse_copy_sides(
-    given: argparse.Namespace, example: str
+    args: argparse.Namespace, example: str
 ) -> tuple[tuple[str, str] | None, tuple[str, str] | None]:
     """Return the name and path of source and target; None for the local side.
 
@@ -44,18 +44,18 @@ def parse_copy_sides(
     """
     from dray.cli.exit_status import UsageError
 
-    source, target = _elsewhere(given.source), _elsewhere(given.target)
+    source, target = _parse_remote_path(args.source), _parse_remote_path(args.target)
     if (source is None) == (target is None):
         raise UsageError(
             "copy between this machine and a container: exactly one side has the form SERVICE:PATH",
             hint=example,
         )
-    if "-" in (given.source, given.target):
+    if "-" in (args.source, args.target):
         raise UsageError("'-' cannot be copied", hint="name a file; ./- is a file called -")
     return source, target
 
 
-def _elsewhere(text: str) -> tuple[str, str] | None:
+def _parse_remote_path(text: str) -> tuple[str, str] | None:
     """Return the name and the path of `NAME:PATH`; None for a local path."""
     name, colon, path = text.partition(":")
     is_local = not colon or not name or name[0] in "./~" or not path.startswith("/")
@@ -63,7 +63,7 @@ def _elsewhere(text: str) -> tuple[str, str] | None:
 
 
 async def _copy(
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     context: Context,
     source: tuple[str, str] | None,
     target: tuple[str, str] | None,
@@ -73,18 +73,18 @@ async def _copy(
     from dray.views import CopyOptions, TaskTarget
 
     name, path = source or target or ("", "")
-    service = parse_target(name, given, context)
+    service = parse_target(name, args, context)
     task = TaskTarget(project=service.project, service=service.service, slot=service.slot)
-    options = CopyOptions(task, path, given.archive, follow_links=given.follow_link)
+    options = CopyOptions(task, path, args.archive, follow_links=args.follow_link)
     async with connected(context) as client:
-        await copy_and_report(client, context, given, options, is_out=source is not None)
+        await copy_and_report(client, context, args, options, is_out=source is not None)
     return ExitCode.CONVERGED
 
 
 async def copy_and_report(
     client: Client,
     context: Context,
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     options: CopyOptions,
     *,
     is_out: bool,
@@ -95,8 +95,8 @@ async def copy_and_report(
     from dray.cli.archives import copy_in, copy_out
 
     if is_out:
-        size, destination = await copy_out(client, options, Path(given.target))
-        print(f"{size} bytes copied from {given.source} to {destination}", file=context.out)
+        size, destination = await copy_out(client, options, Path(args.target))
+        print(f"{size} bytes copied from {args.source} to {destination}", file=context.out)
     else:
-        size = await copy_in(client, given.source, options)
-        print(f"{size} bytes copied to {given.target}", file=context.out)
+        size = await copy_in(client, args.source, options)
+        print(f"{size} bytes copied to {args.target}", file=context.out)

@@ -21,11 +21,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--root", type=Path, default=Path("/"), help=argparse.SUPPRESS)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Supervise the daemons until SIGINT or SIGTERM."""
     import asyncio
 
-    return asyncio.run(_supervise(given.root.absolute(), context))
+    return asyncio.run(_supervise(args.root.absolute(), context))
 
 
 async def _supervise(root: Path, context: Context) -> ExitCode:

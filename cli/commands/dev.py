@@ -40,7 +40,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the cluster until a signal arrives."""
     import asyncio
     import platform
@@ -50,10 +50,10 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     environment = dict(context.settings.environment)
     settings = DevSettings(
-        data=_data_directory(given.data, environment),
-        docker_host=given.docker_host or _find_docker_host(environment),
+        data=_data_directory(args.data, environment),
+        docker_host=args.docker_host or _find_docker_host(environment),
         node_name=node_name(platform.node()),
-        api_port=given.api_port,
+        api_port=args.api_port,
     )
     return asyncio.run(_run(settings, context))
 

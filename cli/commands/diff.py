@@ -25,17 +25,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the differences, and which of them replace tasks."""
     from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import ask
     from dray.cli.views.changes import DiffView
 
-    name = parse_target(given.service, given, context, has_slot=False)
+    name = parse_target(args.service, args, context, has_slot=False)
     reply = ask(
         context,
         lambda client: client.diff_revisions(
-            name.project, name.service, given.from_revision, given.to_revision
+            name.project, name.service, args.from_revision, args.to_revision
         ),
     )
     context.show(DiffView(reply.from_revision, reply.to_revision, reply.changes))

@@ -26,19 +26,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the answer; exit with 1 unless it is NOERROR."""
     from dray.cli.connection import ask
     from dray.cli.settings import OutputFormat
     from dray.cli.views.details import DnsView
     from dray.views import DnsQuery
 
-    project = explicit_project(given, context)
-    if not project and (given.service or "." not in given.name):  # a name relative to a project
+    project = explicit_project(args, context)
+    if not project and (args.service or "." not in args.name):  # a name relative to a project
         with contextlib.suppress(NoProject):
-            project = resolve_project(given, context)
-    query = DnsQuery(given.name, given.type.upper(), project, given.service)
-    reply = ask(context, lambda client: client.explain_dns(query, given.node))
+            project = resolve_project(args, context)
+    query = DnsQuery(args.name, args.type.upper(), project, args.service)
+    reply = ask(context, lambda client: client.explain_dns(query, args.node))
     view = DnsView(reply)
     if context.settings.output_format in (None, OutputFormat.TABLE):
         context.out.writelines(f"{line}\n" for line in view.lines())

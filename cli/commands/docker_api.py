@@ -49,29 +49,29 @@ def _parse_descriptors(text: str) -> tuple[int, ...]:
     return tuple(map(int, text.split(",")))
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Serve until a signal comes."""
     import asyncio
 
     from dray.cli.exit_status import UsageError
     from dray.docker_api.listening import listen_on_unix_socket
 
-    if given.listeners:
+    if args.listeners:
         from dray.node.settings import NodeSettings
 
         # With an external etcd the settings are environment variables, and the file may not exist.
-        words = ("--config", str(given.config)) if given.config and given.config.is_file() else ()
+        words = ("--config", str(args.config)) if args.config and args.config.is_file() else ()
         settings = NodeSettings.load(words)
-        return asyncio.run(_serve_node_sockets(given.listeners, settings, context))
-    engine = Path(given.docker_host.removeprefix("unix://"))
-    if not given.docker_host.startswith("unix://") or not engine.is_absolute():
-        raise UsageError(f"--docker-host {given.docker_host} must have the form unix:///PATH")
-    if engine.resolve() == given.socket.resolve():
+        return asyncio.run(_serve_node_sockets(args.listeners, settings, context))
+    engine = Path(args.docker_host.removeprefix("unix://"))
+    if not args.docker_host.startswith("unix://") or not engine.is_absolute():
+        raise UsageError(f"--docker-host {args.docker_host} must have the form unix:///PATH")
+    if engine.resolve() == args.socket.resolve():
         raise UsageError(f"{engine} is the engine's own socket: serve another one")
     if context.settings.problem is not None:
         raise context.settings.problem
-    with listen_on_unix_socket(given.socket.absolute()) as listener:
-        return asyncio.run(_serve(str(engine), listener, context, is_read_only=given.read_only))
+    with listen_on_unix_socket(args.socket.absolute()) as listener:
+        return asyncio.run(_serve(str(engine), listener, context, is_read_only=args.read_only))
 
 
 async def _serve(

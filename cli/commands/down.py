@@ -43,18 +43,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_wait_flags(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Remove the project, and wait until its last task has ended."""
     import asyncio
 
     from dray.cli.command_line.targets import parse_services
 
-    project, services = parse_services(given.services, given, context)
-    return asyncio.run(_remove(given, context, project, services))
+    project, services = parse_services(args.services, args, context)
+    return asyncio.run(_remove(args, context, project, services))
 
 
 async def _remove(
-    given: argparse.Namespace, context: Context, project: str, services: list[str]
+    args: argparse.Namespace, context: Context, project: str, services: list[str]
 ) -> ExitCode:
     import asyncio
 
@@ -67,20 +67,20 @@ async def _remove(
 
     async with connected(context) as client:
         if services:
-            return await _remove_services(client, given, context, project, services)
-        before = await list_volumes(client) if given.volumes and not given.detach else None
-        tasks = [] if given.detach else await list_tasks_to_stop(client, project)
-        reply = await client.remove_project(project, remove_volumes=given.volumes)
+            return await _remove_services(client, args, context, project, services)
+        before = await list_volumes(client) if args.volumes and not args.detach else None
+        tasks = [] if args.detach else await list_tasks_to_stop(client, project)
+        reply = await client.remove_project(project, remove_volumes=args.volumes)
         print_warnings(context, reply.header)
-        if given.detach:
+        if args.detach:
             print(f"project {project}: stopping {pluralize(reply.tasks, 'task')}", file=context.out)
             return ExitCode.CONVERGED
         try:
-            async with asyncio.timeout(given.timeout):
+            async with asyncio.timeout(args.timeout):
                 with StatusLine(context.err) as line:
                     await wait_until_project_gone(client, project, line.show)
         except TimeoutError:
-            context.warn(f"project {project} is still being removed after {given.timeout:g} s")
+            context.warn(f"project {project} is still being removed after {args.timeout:g} s")
             return ExitCode.TIMED_OUT
         volumes = ""
         if before is not None:
@@ -123,7 +123,7 @@ async def remove_services(
 
 
 async def _remove_services(
-    client: Client, given: argparse.Namespace, context: Context, project: str, services: list[str]
+    client: Client, args: argparse.Namespace, context: Context, project: str, services: list[str]
 ) -> ExitCode:
     """Remove some services of a project, and wait until their tasks have ended."""
     import asyncio
@@ -133,7 +133,7 @@ async def _remove_services(
     from dray.cli.wait.removed import wait_until_tasks_gone
     from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
 
-    if given.volumes:
+    if args.volumes:
         raise UsageError(
             "-v removes the volumes of a whole project, not of single services",
             hint=(
@@ -141,18 +141,18 @@ async def _remove_services(
                 "come back"
             ),
         )
-    tasks = [] if given.detach else await list_tasks_to_stop(client, project, services)
+    tasks = [] if args.detach else await list_tasks_to_stop(client, project, services)
     await remove_services(client, project, services)
     names = ", ".join(f"{project}/{name}" for name in services)
-    if given.detach:
+    if args.detach:
         print(f"{names}: stopping", file=context.out)
         return ExitCode.CONVERGED
     try:
-        async with asyncio.timeout(given.timeout):
+        async with asyncio.timeout(args.timeout):
             with StatusLine(context.err) as line:
                 await wait_until_tasks_gone(client, project, services, line.show)
     except TimeoutError:
-        context.warn(f"{names}: still being removed after {given.timeout:g} s")
+        context.warn(f"{names}: still being removed after {args.timeout:g} s")
         return ExitCode.TIMED_OUT
     print(f"{names}: removed", file=context.out)
     return await confirm_stopped(client, context, tasks)

@@ -51,7 +51,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the newest events that match, the oldest of them first."""
     import asyncio
 
@@ -61,35 +61,35 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.clock import SystemClock
     from dray.model import EventLevel
 
-    if not 1 <= given.tail <= EVENTS_MAX:
-        raise UsageError(f"--tail takes 1 to {EVENTS_MAX}, not {given.tail}")
-    named_files = given.files or []
-    given.files = [path for path in named_files if path is not None]
+    if not 1 <= args.tail <= EVENTS_MAX:
+        raise UsageError(f"--tail takes 1 to {EVENTS_MAX}, not {args.tail}")
+    named_files = args.files or []
+    args.files = [path for path in named_files if path is not None]
     is_followed = None in named_files  # -f without a file
-    if given.service:
-        name = parse_target(given.service, given, context, has_slot=False)
-        project, given.service = name.project, name.service
+    if args.service:
+        name = parse_target(args.service, args, context, has_slot=False)
+        project, args.service = name.project, name.service
     else:
-        project = explicit_project(given, context)
+        project = explicit_project(args, context)
     reply = ask(
         context,
         lambda client: client.list_events(
             project=project,
-            service=given.service,
-            node=given.node,
-            level_min=EventLevel.WARNING if given.warnings else EventLevel.INFO,
-            since_unix_s=given.since,
-            items_max=given.tail,
+            service=args.service,
+            node=args.node,
+            level_min=EventLevel.WARNING if args.warnings else EventLevel.INFO,
+            since_unix_s=args.since,
+            items_max=args.tail,
         ),
     )
     context.show(EventsView(tuple(reversed(reply.events)), SystemClock().unix_s()))
     if not is_followed:
         return ExitCode.CONVERGED
     last = max((event.sequence for event in reply.events), default=0)
-    return asyncio.run(follow(given, context, project, last))
+    return asyncio.run(follow(args, context, project, last))
 
 
-async def follow(given: argparse.Namespace, context: Context, project: str, last: int) -> ExitCode:
+async def follow(args: argparse.Namespace, context: Context, project: str, last: int) -> ExitCode:
     """Print the events that follow a given one, a line each, until Ctrl-C."""
     from dray.cli.connection import connected
     from dray.cli.settings import OutputFormat
@@ -106,7 +106,7 @@ async def follow(given: argparse.Namespace, context: Context, project: str, last
                 if event.sequence <= last:
                     continue
                 last = event.sequence
-                if not is_caught_up or not _matches_filters(event, given, project):
+                if not is_caught_up or not _matches_filters(event, args, project):
                     continue
                 if is_plain:
                     (fields,) = EventsView([event], 0.0).plain()
@@ -123,16 +123,16 @@ async def follow(given: argparse.Namespace, context: Context, project: str, last
     return ExitCode.CONVERGED
 
 
-def _matches_filters(event: Event, given: argparse.Namespace, project: str) -> bool:
+def _matches_filters(event: Event, args: argparse.Namespace, project: str) -> bool:
     """Return whether an event matches the filters; the cluster filters only by project."""
     from dray.model import EventLevel
 
-    if given.warnings and event.level is EventLevel.INFO:
+    if args.warnings and event.level is EventLevel.INFO:
         return False
     subject = event.subject
-    if given.node:
-        return subject == f"node {given.node}"
-    service = f"{project}/{given.service}"
-    if given.service:
+    if args.node:
+        return subject == f"node {args.node}"
+    service = f"{project}/{args.service}"
+    if args.service:
         return subject == service or subject.startswith(f"{service}.")
     return not project or subject == project or subject.startswith(f"{project}/")

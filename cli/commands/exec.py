@@ -51,34 +51,34 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> int:
+def run(args: argparse.Namespace, context: Context) -> int:
     """Run the command attached to this terminal, and return its exit status."""
     import asyncio
 
     from dray.cli.exit_status import UsageError
 
-    if not given.command:
+    if not args.command:
         raise UsageError("no command is given", hint="dray exec SERVICE COMMAND …")
-    has_tty = not given.no_tty and sys.stdin.isatty() and sys.stdout.isatty()
-    return asyncio.run(_run(_start(given, context, has_tty), context))
+    has_tty = not args.no_tty and sys.stdin.isatty() and sys.stdout.isatty()
+    return asyncio.run(_run(_start(args, context, has_tty), context))
 
 
-def _start(given: argparse.Namespace, context: Context, has_tty: bool) -> ExecStart:
+def _start(args: argparse.Namespace, context: Context, has_tty: bool) -> ExecStart:
     from dray.cli.command_line.targets import parse_target
     from dray.cli.console.terminal import terminal_size
     from dray.views import ExecStart, TaskTarget
 
-    slot = f".{given.index}" if given.index else ""
-    name = parse_target(f"{given.target}{slot}", given, context)
+    slot = f".{args.index}" if args.index else ""
+    name = parse_target(f"{args.target}{slot}", args, context)
     return ExecStart(
         TaskTarget(project=name.project, service=name.service, slot=name.slot),
-        tuple(given.command),
-        user=given.user,
-        working_dir=given.workdir,
-        environment=tuple(given.env),
+        tuple(args.command),
+        user=args.user,
+        working_dir=args.workdir,
+        environment=tuple(args.env),
         tty=has_tty,
         stdin=True,
-        privileged=given.privileged,
+        privileged=args.privileged,
         size=terminal_size() if has_tty else None,
     )
 

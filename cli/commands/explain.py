@@ -28,7 +28,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Explain what is pending, node by node, and what is restarting, by its last attempts."""
     from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import ask
@@ -36,11 +36,11 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.settings import OutputFormat
     from dray.cli.views.details import ExplainView
 
-    if not 0 <= given.lines <= LOG_LINES_MAX:
-        raise UsageError(f"--lines takes 0 to {LOG_LINES_MAX}, not {given.lines}")
-    name = parse_target(given.service, given, context, has_slot=False)
+    if not 0 <= args.lines <= LOG_LINES_MAX:
+        raise UsageError(f"--lines takes 0 to {LOG_LINES_MAX}, not {args.lines}")
+    name = parse_target(args.service, args, context, has_slot=False)
     reply = ask(
-        context, lambda client: client.explain_service(name.project, name.service, given.lines)
+        context, lambda client: client.explain_service(name.project, name.service, args.lines)
     )
     view = ExplainView(reply)
     if context.settings.output_format in (None, OutputFormat.TABLE):

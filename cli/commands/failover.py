@@ -21,15 +21,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Set the delay if one is given, and print it."""
     from dray.cli.connection import ask
     from dray.units import format_duration
 
-    if given.delay is None:
+    if args.delay is None:
         cluster = ask(context, lambda client: client.get_cluster_info()).cluster
     else:
-        cluster = ask(context, lambda api: api.update_cluster(failover_delay_s=given.delay)).cluster
+        cluster = ask(context, lambda api: api.update_cluster(failover_delay_s=args.delay)).cluster
     assert cluster is not None, "every response names the cluster"
     print(f"failover delay: {format_duration(cluster.failover_delay_s)}", file=context.out)
     return ExitCode.CONVERGED

@@ -19,7 +19,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the revisions, newest first, with what runs and what has failed."""
     import asyncio
 
@@ -28,7 +28,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.lists import HistoryView
     from dray.clock import SystemClock
 
-    name = parse_target(given.service, given, context, has_slot=False)
+    name = parse_target(args.service, args, context, has_slot=False)
     listed, running, current = ask(
         context,
         lambda client: asyncio.gather(

@@ -17,14 +17,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Query the nodes, and list each image once."""
     from dray.cli.connection import ask
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import ImagesView
     from dray.clock import SystemClock
 
-    inventory = ask(context, lambda client: fetch_inventory(client, given.nodes))
+    inventory = ask(context, lambda client: fetch_inventory(client, args.nodes))
     context.show(ImagesView(inventory.nodes, SystemClock().unix_s()))
     for line in inventory.missing:
         context.warn(f"warning: {line}")

@@ -63,20 +63,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(swarm)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Read the Swarm, write its files, show the plan, and carry it out if asked to."""
     import asyncio
 
     from dray.cli.exit_status import UsageError
 
-    if not given.docker_host.startswith("unix:///"):
-        raise UsageError(f"--docker-host {given.docker_host} must have the form unix:///PATH")
-    if given.stacks and not given.apply:
+    if not args.docker_host.startswith("unix:///"):
+        raise UsageError(f"--docker-host {args.docker_host} must have the form unix:///PATH")
+    if args.stacks and not args.apply:
         raise UsageError(
             "stacks can only be named with --apply", hint="the plan always has all stacks"
         )
     try:
-        return asyncio.run(_run(given, context))
+        return asyncio.run(_run(args, context))
     except asyncio.CancelledError:
         raise KeyboardInterrupt from None
 
@@ -101,19 +101,19 @@ def _end_in_order(context: Context) -> None:
             asyncio.get_running_loop().add_signal_handler(number, end)
 
 
-async def _run(given: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.swarm.importing import apply_plan, chosen_steps, make_plan
+async def _run(args: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.swarm.importing import apply_plan, make_plan, select_steps
     from dray.cli.views.swarm import SwarmPlanView
     from dray.clock import SystemClock
     from dray.docker_api.engine import Engine
 
-    engine = Engine(given.docker_host.removeprefix("unix://"))
-    nodes = await _fetch_nodes(context, is_needed=given.apply)
-    listing, plan = await make_plan(given.folder, context, engine, nodes)
-    if given.apply:
+    engine = Engine(args.docker_host.removeprefix("unix://"))
+    nodes = await _fetch_nodes(context, is_needed=args.apply)
+    listing, plan = await make_plan(args.folder, context, engine, nodes)
+    if args.apply:
         _end_in_order(context)
-        steps = chosen_steps(plan, given.stacks)
-        moving = apply_plan(listing, plan, steps, context, engine, SystemClock(), given.timeout)
+        steps = select_steps(plan, args.stacks)
+        moving = apply_plan(listing, plan, steps, context, engine, SystemClock(), args.timeout)
         async with contextlib.aclosing(moving):
             await _report_steps(context, moving)
         return ExitCode.CONVERGED

@@ -61,18 +61,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> int:
+def run(args: argparse.Namespace, context: Context) -> int:
     """Run the chosen action."""
-    return _ACTIONS[given.action](given, context)
+    return _ACTIONS[args.action](args, context)
 
 
-def _enable(given: argparse.Namespace, context: Context) -> int:
+def _enable(args: argparse.Namespace, context: Context) -> int:
     import asyncio
 
-    return asyncio.run(_apply(given, context, _parse_acme_settings(given)))
+    return asyncio.run(_apply(args, context, _parse_acme_settings(args)))
 
 
-def _parse_acme_settings(given: argparse.Namespace) -> Acme:
+def _parse_acme_settings(args: argparse.Namespace) -> Acme:
     """Return the ACME settings from the command line.
 
     Raises:
@@ -81,42 +81,42 @@ def _parse_acme_settings(given: argparse.Namespace) -> Acme:
     from dray.cli.exit_status import UsageError
     from dray.ingress import ACME_URL, Acme
 
-    url, authority = given.acme_url or ACME_URL, ""
+    url, authority = args.acme_url or ACME_URL, ""
     if not url.startswith("https://"):
         raise UsageError(f"{url!r} is not the address of an ACME server", hint="write https://…")
-    if given.acme_authority is not None:
+    if args.acme_authority is not None:
         try:
-            authority = given.acme_authority.read_bytes().removeprefix(BOM_UTF8).decode("ascii")
+            authority = args.acme_authority.read_bytes().removeprefix(BOM_UTF8).decode("ascii")
         except (OSError, ValueError) as error:
-            raise UsageError(f"cannot read {given.acme_authority}: {error}") from error
+            raise UsageError(f"cannot read {args.acme_authority}: {error}") from error
         if "BEGIN CERTIFICATE" not in authority:
-            raise UsageError(f"{given.acme_authority} holds no certificate in PEM")
+            raise UsageError(f"{args.acme_authority} holds no certificate in PEM")
         if "PRIVATE KEY" in authority:  # every viewer could read it
             raise UsageError(
-                f"{given.acme_authority} holds a private key", hint="name a file without it"
+                f"{args.acme_authority} holds a private key", hint="name a file without it"
             )
-    return Acme(url, authority, given.email)
+    return Acme(url, authority, args.email)
 
 
-async def _apply(given: argparse.Namespace, context: Context, acme: Acme) -> ExitCode:
+async def _apply(args: argparse.Namespace, context: Context, acme: Acme) -> ExitCode:
     from dray.cli.connection import connected, print_warnings
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
     from dray.ingress import IMAGE, proxy_project
 
     async with connected(context) as client:
-        if given.nodes:
-            await _label_proxy_nodes(client, frozenset(given.nodes))
+        if args.nodes:
+            await _label_proxy_nodes(client, frozenset(args.nodes))
         project = proxy_project(
-            given.image or IMAGE,
+            args.image or IMAGE,
             acme,
-            is_everywhere=not given.nodes,
-            has_access_log=given.access_log,
+            is_everywhere=not args.nodes,
+            has_access_log=args.access_log,
         )
         reply = await client.apply_project(project)
         print_warnings(context, reply.header)
         view = ChangesView(project.name, reply.revision, reply.services)
-        return await finish(client, context, given, project.name, view)
+        return await finish(client, context, args, project.name, view)
 
 
 async def _label_proxy_nodes(client: Client, names: frozenset[str]) -> None:
@@ -139,7 +139,7 @@ async def _label_proxy_nodes(client: Client, names: frozenset[str]) -> None:
             await client.update_node(record.name, labels_removed=[NODE_LABEL])
 
 
-def _status(_given: argparse.Namespace, context: Context) -> ExitCode:
+def _status(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.ingress import IngressView
     from dray.clock import SystemClock
@@ -151,7 +151,7 @@ def _status(_given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _print_ca(_given: argparse.Namespace, context: Context) -> ExitCode:
+def _print_ca(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.errors import NotFound
 
@@ -162,12 +162,12 @@ def _print_ca(_given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _disable(given: argparse.Namespace, context: Context) -> int:
+def _disable(args: argparse.Namespace, context: Context) -> int:
     from dray.cli.commands import down
     from dray.ingress import PROXY
 
-    given.services, given.project_name, given.volumes = [], PROXY.project, False
-    return down.run(given, context)
+    args.services, args.project_name, args.volumes = [], PROXY.project, False
+    return down.run(args, context)
 
 
 _ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace, Context], int]]] = {

@@ -75,32 +75,32 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Create the cluster and print it."""
-    if given.etcd is None:
-        return _bootstrap_host(given, context)
-    if given.advertise or given.name:
+    if args.etcd is None:
+        return _bootstrap_host(args, context)
+    if args.advertise or args.name:
         raise UsageError("--advertise and --name go with an etcd that dray runs: leave out --etcd")
-    return _init_external_etcd(given, context)
+    return _init_external_etcd(args, context)
 
 
-def _bootstrap_host(given: argparse.Namespace, context: Context) -> ExitCode:
+def _bootstrap_host(args: argparse.Namespace, context: Context) -> ExitCode:
     """Bootstrap a cluster on this host, and print how others join."""
     import asyncio
 
     from dray.cli.access.contexts import Contexts, config_directory
 
-    used = {f"--{name.replace('_', '-')}" for name in _EXTERNAL_ETCD_FLAGS if getattr(given, name)}
+    used = {f"--{name.replace('_', '-')}" for name in _EXTERNAL_ETCD_FLAGS if getattr(args, name)}
     if context.settings.insecure:
         used.add("--insecure")
     if used:
         raise UsageError(f"{', '.join(sorted(used))}: only with --etcd")
     contexts = Contexts(config_directory(dict(context.settings.environment)))
     contexts.check_writable()
-    ranges = (given.range_cidr, given.vip_range_cidr, given.node_prefix_length)
+    ranges = (args.range_cidr, args.vip_range_cidr, args.node_prefix_length)
 
     async def make() -> tuple[HostOptions, CreatedCluster, str, str]:
-        setup, place = prepare_setup(given, context)
+        setup, place = prepare_setup(args, context)
         made = await setup.init(place, ranges)
         await asyncio.to_thread(save_admin, contexts, made, place.name)
         return place, made, *await setup.tokens(made)
@@ -136,7 +136,7 @@ def save_admin(contexts: Contexts, made: CreatedCluster, name: str) -> None:
     )
 
 
-def _init_external_etcd(given: argparse.Namespace, context: Context) -> ExitCode:
+def _init_external_etcd(args: argparse.Namespace, context: Context) -> ExitCode:
     """Create a cluster in an external etcd."""
     from dray.cli.views.installation import CreatedClusterView
     from dray.scheduler.init import run_init
@@ -144,15 +144,15 @@ def _init_external_etcd(given: argparse.Namespace, context: Context) -> ExitCode
     settings = context.settings
     try:
         made = run_init(
-            urls=given.etcd,
-            files=(given.etcd_cert, given.etcd_key, given.etcd_ca),
-            login=(given.etcd_user, dict(settings.environment).get(PASSWORD_VARIABLE, "")),
+            urls=args.etcd,
+            files=(args.etcd_cert, args.etcd_key, args.etcd_ca),
+            login=(args.etcd_user, dict(settings.environment).get(PASSWORD_VARIABLE, "")),
             insecure=settings.insecure,
-            ranges=(given.range_cidr, given.vip_range_cidr, given.node_prefix_length),
-            is_restored=given.restored,
+            ranges=(args.range_cidr, args.vip_range_cidr, args.node_prefix_length),
+            is_restored=args.restored,
         )
     except AlreadyExists as error:
-        if not given.if_absent:
+        if not args.if_absent:
             raise
         context.warn(error.message)
         return ExitCode.CONVERGED

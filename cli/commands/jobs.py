@@ -24,7 +24,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the jobs of one project or of all."""
     from dray.cli.command_line.targets import explicit_project, parse_services
     from dray.cli.connection import ask
@@ -32,10 +32,10 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.clock import SystemClock
 
     services: list[str] = []
-    if given.services:
-        project, services = parse_services(given.services, given, context)
+    if args.services:
+        project, services = parse_services(args.services, args, context)
     else:
-        project = explicit_project(given, context)
+        project = explicit_project(args, context)
     reply = ask(context, lambda client: client.list_jobs(project, services))
     context.show(JobsView(reply.jobs, SystemClock().unix_s(), has_all=bool(services)))
     return ExitCode.CONVERGED

@@ -68,7 +68,7 @@ def add_host_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Join the cluster, and print this node's role."""
     import asyncio
 
@@ -83,22 +83,22 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.ports import API_PORT
 
     try:
-        address = parse_host_port(given.address, API_PORT)
+        address = parse_host_port(args.address, API_PORT)
     except InvalidRequest as error:
         raise UsageError(error.message, hint=error.hint) from error
-    token = read_token(given.token, dict(context.settings.environment))
+    token = read_token(args.token, dict(context.settings.environment))
 
     async def join() -> JoinedNode:
         await refuse_if_clone(Layout())
-        if given.wait:
-            await wait_for_scheduler(address, token, given.wait)
+        if args.wait:
+            await wait_for_scheduler(address, token, args.wait)
         former = read_legacy_node(Layout())
-        setup, place = prepare_setup(given, context, former)
-        return await setup.join(address, token, place, is_manager=given.manager, former=former)
+        setup, place = prepare_setup(args, context, former)
+        return await setup.join(address, token, place, is_manager=args.manager, former=former)
 
     joined = asyncio.run(join())
     if joined.is_renewed:
-        if given.advertise:
+        if args.advertise:
             context.warn("warning: its address has not changed; `dray readdress` changes it")
         print(f"{joined.name} has a new certificate", file=context.out)
         return ExitCode.CONVERGED
@@ -108,7 +108,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def prepare_setup(
-    given: argparse.Namespace, context: Context, former: LegacyNode | None = None
+    args: argparse.Namespace, context: Context, former: LegacyNode | None = None
 ) -> tuple[Setup, HostOptions]:
     """Return the host's setup, and the host options from the command line.
 
@@ -125,11 +125,11 @@ def prepare_setup(
     layout = Layout()
     setup = Setup(layout, detect_services(layout), context.warn)
     if former is not None:
-        if given.name not in ("", former.name):
+        if args.name not in ("", former.name):
             context.warn(f"warning: this machine's name in the cluster stays {former.name}")
-        address = given.advertise or former.address
-        return setup, HostOptions(former.name, address, given.docker_host or former.docker_host)
+        address = args.advertise or former.address
+        return setup, HostOptions(former.name, address, args.docker_host or former.docker_host)
     member = read_membership(layout)
-    name = given.name or member.name or node_name(platform.node())
-    docker_host = given.docker_host or member.docker_host or DOCKER_HOST
-    return setup, HostOptions(name, given.advertise or member.address, docker_host)
+    name = args.name or member.name or node_name(platform.node())
+    docker_host = args.docker_host or member.docker_host or DOCKER_HOST
+    return setup, HostOptions(name, args.advertise or member.address, docker_host)

@@ -44,7 +44,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Inspect the node, ask for confirmation, and remove it from the cluster."""
     import asyncio
     import os
@@ -66,7 +66,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         print("this machine is not in a cluster", file=context.out)
         return ExitCode.CONVERGED
     original = asyncio.run(find_original(layout))
-    machine = _LeavingNode(context, layout, former, given, is_copy=bool(original))
+    machine = _LeavingNode(context, layout, former, args, is_copy=bool(original))
     is_unreachable = not original and not asyncio.run(machine.look()) and former.node_id
     if original:
         context.warn(
@@ -79,8 +79,8 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
             "tasks stop here, and start elsewhere half a minute later. To move them first, "
             f"run on another machine: dray node drain {former.name}"
         )
-    if sys.stdin.isatty() and not given.yes:
-        lost = " and volumes" if given.volumes else ""
+    if sys.stdin.isatty() and not args.yes:
+        lost = " and volumes" if args.volumes else ""
         print(
             f"Stop dray's containers{lost} here, and leave the cluster? [y/N] ",
             end="",
@@ -106,7 +106,7 @@ class _LeavingNode:
         context: Context,
         layout: Layout,
         former: Former,
-        given: argparse.Namespace,
+        args: argparse.Namespace,
         *,
         is_copy: bool = False,
     ) -> None:
@@ -116,11 +116,11 @@ class _LeavingNode:
         self._context = context
         self._layout = layout
         self._former = former
-        self._given = given
+        self._given = args
         self._is_copy = is_copy  # then the node and the etcd member are the original's
         managers = [scheduler.host for scheduler in former.schedulers]
         self._store = None if is_copy else local_etcd_member(layout, managers)
-        self._kept = unused_keep_directory(layout) if given.keep_data else None
+        self._kept = unused_keep_directory(layout) if args.keep_data else None
 
     async def look(self) -> bool:
         """Return whether the cluster lets this node drain itself.

@@ -30,7 +30,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--name", help="name of the context, replaced if it exists (default: HOST)")
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Join, save the context and use it."""
     import asyncio
 
@@ -43,15 +43,15 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.ports import API_PORT
 
     try:
-        address = parse_host_port(given.address, API_PORT)
+        address = parse_host_port(args.address, API_PORT)
     except InvalidRequest as error:
         raise UsageError(error.message, hint=error.hint) from error
-    if given.name is not None:
-        check_name(given.name)
+    if args.name is not None:
+        check_name(args.name)
     environment = dict(context.settings.environment)
     contexts = Contexts(config_directory(environment))
     contexts.check_writable()  # before the token is used up
-    token = read_token(given.token, environment)
+    token = read_token(args.token, environment)
 
     async def log_in() -> tuple[JoinResult, User | None]:
         admitted = await join_with_token(address, token)
@@ -66,7 +66,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         user=reply.name,
         known=user,
         cluster_id=reply.header.cluster_id or "",
-        name=given.name or "",
+        name=args.name or "",
     )
     if admitted.clock_problem:
         context.warn(f"warning: {admitted.clock_problem}")

@@ -69,27 +69,27 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--no-color", action="store_true", help="no colours, as with $NO_COLOR")
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the lines until they end, or until Ctrl-C."""
     import asyncio
 
-    return asyncio.run((_show_access if given.access else _show)(given, context))
+    return asyncio.run((_show_access if args.access else _show)(args, context))
 
 
-async def _show(given: argparse.Namespace, context: Context) -> ExitCode:
+async def _show(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.log_lines import LinePrinter
 
     is_color = context.settings.is_color and context.out.isatty()
     printer = LinePrinter(
-        has_prefix=not given.no_log_prefix, has_time=given.timestamps, is_color=is_color
+        has_prefix=not args.no_log_prefix, has_time=args.timestamps, is_color=is_color
     )
-    async for lines in _stream_lines(_build_query(given, context), context):
+    async for lines in _stream_lines(_build_query(args, context), context):
         context.out.writelines(printer.text(line) for line in lines)
         context.out.flush()
     return ExitCode.CONVERGED
 
 
-async def _show_access(given: argparse.Namespace, context: Context) -> ExitCode:
+async def _show_access(args: argparse.Namespace, context: Context) -> ExitCode:
     """Print the access log: the last matching requests, or new ones with `--follow`."""
     from collections import deque
     from dataclasses import replace
@@ -100,13 +100,11 @@ async def _show_access(given: argparse.Namespace, context: Context) -> ExitCode:
 
     async with connected(context) as client:
         routes = (await client.get_ingress()).routes
-    hosts = {
-        text for text in given.services if any(text in status.route.hosts for status in routes)
-    }
-    given.services = [text for text in given.services if text not in hosts]
-    if hosts and not given.services:
-        given.project_name = PROXY.project  # no service is asked for
-    query = _build_query(given, context)
+    hosts = {text for text in args.services if any(text in status.route.hosts for status in routes)}
+    args.services = [text for text in args.services if text not in hosts]
+    if hosts and not args.services:
+        args.project_name = PROXY.project  # no service is asked for
+    query = _build_query(args, context)
 
     def is_wanted(status: RouteStatus) -> bool:
         service = status.service
@@ -160,21 +158,21 @@ async def _stream_lines(query: LogQuery, context: Context) -> AsyncIterator[tupl
             context.warn(notice.message)
 
 
-def _build_query(given: argparse.Namespace, context: Context) -> LogQuery:
+def _build_query(args: argparse.Namespace, context: Context) -> LogQuery:
     from dray.cli.command_line.targets import parse_target, resolve_project
     from dray.cli.exit_status import UsageError
     from dray.views import LogQuery
 
-    names = [parse_target(text, given, context) for text in given.services]
-    projects = {name.project for name in names} or {resolve_project(given, context)}
+    names = [parse_target(text, args, context) for text in args.services]
+    projects = {name.project for name in names} or {resolve_project(args, context)}
     slots = tuple(sorted({name.slot for name in names if name.slot}))
     if len(projects) > 1 or (slots and len({name.service for name in names}) > 1):
         raise UsageError(
             "logs can be shown for one project at a time, and replicas of one service",
             hint="name one project",
         )
-    has_time = given.since is not None or given.until is not None
-    tail = given.tail or ("all" if has_time else TAIL_DEFAULT)
+    has_time = args.since is not None or args.until is not None
+    tail = args.tail or ("all" if has_time else TAIL_DEFAULT)
     if tail != "all" and not (tail.isdecimal() and int(tail) <= TAIL_MAX):
         raise UsageError(f"--tail takes 0 to {TAIL_MAX} or all, not {tail!r}")
     return LogQuery(
@@ -182,7 +180,7 @@ def _build_query(given: argparse.Namespace, context: Context) -> LogQuery:
         services=tuple(sorted({name.service for name in names})),
         slots=slots,
         tail=None if tail == "all" else int(tail),
-        since_unix_s=given.since,
-        until_unix_s=given.until,
-        follow=given.follow,
+        since_unix_s=args.since,
+        until_unix_s=args.until,
+        follow=args.follow,
     )

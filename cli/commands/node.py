@@ -98,16 +98,16 @@ def _add_taint_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> int:
+def run(args: argparse.Namespace, context: Context) -> int:
     """Run the chosen action."""
-    if given.action in _DAEMON_ACTIONS:
+    if args.action in _DAEMON_ACTIONS:
         from dray.cli.daemons import run_daemon
 
-        return run_daemon("node", given.action, given.settings)
-    return _ACTIONS[given.action](given, context)
+        return run_daemon("node", args.action, args.settings)
+    return _ACTIONS[args.action](args, context)
 
 
-def _list(_given: argparse.Namespace, context: Context) -> ExitCode:
+def _list(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.lists import NodesView
     from dray.cli.views.text import enum_name
@@ -122,11 +122,11 @@ def _list(_given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _members(given: argparse.Namespace, context: Context) -> ExitCode:
+def _members(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.lists import MembersView
 
-    reply = ask(context, lambda client: client.list_members(given.node))
+    reply = ask(context, lambda client: client.list_members(args.node))
     context.show(MembersView(reply.members))
     return ExitCode.CONVERGED
 
@@ -134,7 +134,7 @@ def _members(given: argparse.Namespace, context: Context) -> ExitCode:
 def _availability_action(name: str) -> Callable[[argparse.Namespace, Context], ExitCode]:
     """Return the action that sets the availability of nodes."""
 
-    def act(given: argparse.Namespace, context: Context) -> ExitCode:
+    def act(args: argparse.Namespace, context: Context) -> ExitCode:
         from functools import partial
 
         from dray.cli.connection import ask
@@ -142,7 +142,7 @@ def _availability_action(name: str) -> Callable[[argparse.Namespace, Context], E
         from dray.model import Availability
 
         wanted: Availability = Availability[name]
-        for node in given.nodes:
+        for node in args.nodes:
             is_drained = wanted is Availability.DRAIN
             predict = partial(predict_drain_problems, node=node)
             problems = ask(context, predict) if is_drained else ()
@@ -155,12 +155,12 @@ def _availability_action(name: str) -> Callable[[argparse.Namespace, Context], E
     return act
 
 
-def _label(given: argparse.Namespace, context: Context) -> ExitCode:
+def _label(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.exit_status import UsageError
 
     labels: dict[str, str] = {}
     removed: list[str] = []
-    for text in given.labels:
+    for text in args.labels:
         key, equals, value = text.partition("=")
         if equals and key:
             labels[key] = value
@@ -169,15 +169,15 @@ def _label(given: argparse.Namespace, context: Context) -> ExitCode:
         else:
             hint = "write KEY=VALUE, or KEY- to remove it"
             raise UsageError(f"{text!r} is not a label", hint=hint)
-    _update(context, given.node, labels=labels, labels_removed=removed)
-    print(f"node {given.node}: {len(labels)} set, {len(removed)} removed", file=context.out)
+    _update(context, args.node, labels=labels, labels_removed=removed)
+    print(f"node {args.node}: {len(labels)} set, {len(removed)} removed", file=context.out)
     return ExitCode.CONVERGED
 
 
-def _taint(given: argparse.Namespace, context: Context) -> ExitCode:
+def _taint(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.node_taints import run_taint
 
-    return run_taint(given, context)
+    return run_taint(args, context)
 
 
 def _update(context: Context, node: str, **changes: Any) -> None:
@@ -186,13 +186,13 @@ def _update(context: Context, node: str, **changes: Any) -> None:
     ask(context, lambda client: client.update_node(node, **changes))
 
 
-def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
+def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
 
-    for node in given.nodes:
+    for node in args.nodes:
 
         async def remove(client: Client, node: str = node) -> Any:
-            return await client.remove_node(node, force=given.force)
+            return await client.remove_node(node, force=args.force)
 
         reply = ask(context, remove)
         moved = f"; {len(reply.moved)} tasks start elsewhere" if reply.moved else ""
@@ -200,27 +200,27 @@ def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _orphans(given: argparse.Namespace, context: Context) -> ExitCode:
+def _orphans(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.lists import OrphansView
 
     async def find(client: Client) -> Any:
-        names = given.nodes or [node.record.name for node in (await client.list_nodes()).nodes]
-        if given.remove:
+        names = args.nodes or [node.record.name for node in (await client.list_nodes()).nodes]
+        if args.remove:
             return [(name, (await client.remove_orphans(name)).orphans) for name in names]
         return [(name, (await client.get_node(name)).orphans) for name in names]
 
     orphans_by_node = ask(context, find)
     context.show(OrphansView(orphans_by_node))
     count = sum(len(orphans) for _, orphans in orphans_by_node)
-    if given.remove:
+    if args.remove:
         context.warn(f"{count} containers are being removed")
     elif count:
         context.warn("they keep running until `dray node orphans --remove`")
     return ExitCode.CONVERGED
 
 
-def _rotate_key(_given: argparse.Namespace, context: Context) -> ExitCode:
+def _rotate_key(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
 
     reply = ask(context, lambda client: client.rotate_gossip_key())

@@ -28,17 +28,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_project(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Print one address per line; without a port argument, prefixed by its container port."""
     from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import ask
     from dray.cli.exit_status import UsageError
 
-    number, slash, protocol = (given.port or "").partition("/")
-    if given.port and not (number.isdecimal() and bool(slash) is bool(protocol)):
-        raise UsageError(f"{given.port!r} is not a port", hint="write 80 or 53/udp")
-    protocol = protocol or given.protocol or ("tcp" if given.port else "")
-    name = parse_target(given.service, given, context, has_slot=False)
+    number, slash, protocol = (args.port or "").partition("/")
+    if args.port and not (number.isdecimal() and bool(slash) is bool(protocol)):
+        raise UsageError(f"{args.port!r} is not a port", hint="write 80 or 53/udp")
+    protocol = protocol or args.protocol or ("tcp" if args.port else "")
+    name = parse_target(args.service, args, context, has_slot=False)
     reply = ask(context, lambda client: client.get_service(name.project, name.service))
     ports = reply.service.record.spec.ports if reply.service else ()
     matching = [

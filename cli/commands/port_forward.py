@@ -65,19 +65,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Listen, and forward every connection to the container."""
     import asyncio
 
     from dray.cli.command_line.targets import parse_target
     from dray.views import TaskTarget
 
-    name = parse_target(given.target, given, context)
+    name = parse_target(args.target, args, context)
     target = TaskTarget(project=name.project, service=name.service, slot=name.slot)
-    return asyncio.run(_run(given, context, target))
+    return asyncio.run(_run(args, context, target))
 
 
-async def _run(given: argparse.Namespace, context: Context, target: TaskTarget) -> ExitCode:
+async def _run(args: argparse.Namespace, context: Context, target: TaskTarget) -> ExitCode:
     import asyncio
     import contextlib
     import signal
@@ -90,12 +90,12 @@ async def _run(given: argparse.Namespace, context: Context, target: TaskTarget) 
     async with connected(context) as client, contextlib.AsyncExitStack() as stack:
         await client.get_service(target.project, target.service)  # fail early on a wrong name
         group = await stack.enter_async_context(_Connections(client, context, target))
-        for pair in given.ports:
-            server = await group.listen(given.address, pair)
+        for pair in args.ports:
+            server = await group.listen(args.address, pair)
             stack.callback(server.close)
             host, port = server.sockets[0].getsockname()[:2]
             where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-            print(f"{where} -> {given.target} port {pair.there}", file=context.out, flush=True)
+            print(f"{where} -> {args.target} port {pair.there}", file=context.out, flush=True)
         await stopping.wait()
     return ExitCode.CONVERGED
 

@@ -20,22 +20,22 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Promote the service's new revision, and wait until it has the traffic."""
     import asyncio
 
-    return asyncio.run(_promote(given, context))
+    return asyncio.run(_promote(args, context))
 
 
-async def _promote(given: argparse.Namespace, context: Context) -> ExitCode:
+async def _promote(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
 
-    name = parse_target(given.service, given, context, has_slot=False)
+    name = parse_target(args.service, args, context, has_slot=False)
     async with connected(context) as client:
         reply = await client.promote_service(name.project, name.service)
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)
-        return await finish(client, context, given, name.project, view, is_promotion=True)
+        return await finish(client, context, args, name.project, view, is_promotion=True)

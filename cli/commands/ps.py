@@ -49,37 +49,37 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show every slot: what it runs, where, and why not."""
     from dray.cli.connection import ask
     from dray.cli.exit_status import UsageError
     from dray.cli.views.tasks import TasksView, container_ids
     from dray.clock import SystemClock
 
-    services = given.services
+    services = args.services
     if services:
         try:
-            project, services = parse_services(services, given, context)
+            project, services = parse_services(services, args, context)
         except NoProject as error:
             hint = f"{error.hint}; a whole project: -p {services[0]}"
             raise UsageError(error.message, hint=hint) from error
     else:
         # The ids are piped to commands that stop containers, so list one project, as Compose does.
-        project = (resolve_project if given.quiet else explicit_project)(given, context)
+        project = (resolve_project if args.quiet else explicit_project)(args, context)
     reply = ask(
         context,
         lambda client: client.list_tasks(
             project,
             services,
-            node=given.node,
-            with_ended=given.all,
-            with_history=given.all and not given.quiet,
+            node=args.node,
+            with_ended=args.all,
+            with_history=args.all and not args.quiet,
         ),
     )
     if reply.header.is_observed is False:
         context.warn("there is no leader, so the state of tasks is unknown")
-    if given.quiet:
-        ids = container_ids(reply.tasks, with_ended=given.all)
+    if args.quiet:
+        ids = container_ids(reply.tasks, with_ended=args.all)
         context.out.writelines(f"{container_id}\n" for container_id in ids)
         return ExitCode.CONVERGED
     context.show(TasksView(reply.tasks, SystemClock().unix_s()))

@@ -43,7 +43,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Register the node's new address with the cluster, and print it."""
     import asyncio
     import os
@@ -55,10 +55,10 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.host.supervision.services import detect_services
     from dray.ports import API_PORT
 
-    if given.manager and given.alone:
+    if args.manager and args.alone:
         raise UsageError("--alone takes no address of another manager")
     try:
-        host = parse_host_port(given.manager, API_PORT) if given.manager else None
+        host = parse_host_port(args.manager, API_PORT) if args.manager else None
     except InvalidRequest as error:
         raise UsageError(error.message, hint=error.hint) from error
     if os.geteuid() != 0:
@@ -68,9 +68,9 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         layout,
         detect_services(layout),
         context.warn,
-        lambda others: given.yes or _confirm_alone(others, context),
+        lambda others: args.yes or _confirm_alone(others, context),
     )
-    result = asyncio.run(readdressing.run(host, given.advertise, is_alone=given.alone))
+    result = asyncio.run(readdressing.run(host, args.advertise, is_alone=args.alone))
     _update_contexts(result, context)
     print(f"{result.name} is in the cluster at {result.address}", file=context.out)
     if result.schedulers == (HostPort(result.address, API_PORT),):  # the only manager that responds

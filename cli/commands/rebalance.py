@@ -51,33 +51,33 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Plan, apply, stop or configure rebalancing; by default, print the planned moves."""
     from dray.cli.exit_status import UsageError
     from dray.views import RebalanceGoal
 
-    if not 1 <= given.moves <= MOVES_MAX:
-        raise UsageError(f"--moves takes 1 to {MOVES_MAX}, not {given.moves}")
-    if given.between and not given.automatic:
+    if not 1 <= args.moves <= MOVES_MAX:
+        raise UsageError(f"--moves takes 1 to {MOVES_MAX}, not {args.moves}")
+    if args.between and not args.automatic:
         raise UsageError("--between goes with --automatic")
-    goal = RebalanceGoal.COMPACT if given.compact else RebalanceGoal.EVEN
-    if given.apply:
+    goal = RebalanceGoal.COMPACT if args.compact else RebalanceGoal.EVEN
+    if args.apply:
         import asyncio
 
-        return asyncio.run(_apply(given, context, goal))
-    if given.stop:
+        return asyncio.run(_apply(args, context, goal))
+    if args.stop:
         return _stop(context)
-    if given.automatic:
-        return _set_automatic(context, _settings(given, goal))
-    return _show(given, context, goal)
+    if args.automatic:
+        return _set_automatic(context, _settings(args, goal))
+    return _show(args, context, goal)
 
 
-def _show(given: argparse.Namespace, context: Context, goal: RebalanceGoal) -> ExitCode:
+def _show(args: argparse.Namespace, context: Context, goal: RebalanceGoal) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.settings import OutputFormat
     from dray.cli.views.changes import PlanView
 
-    reply = ask(context, lambda client: client.plan_rebalance(goal, given.moves))
+    reply = ask(context, lambda client: client.plan_rebalance(goal, args.moves))
     context.show(PlanView(reply.moves))
     if context.settings.output_format in (None, OutputFormat.TABLE):
         freed = ", ".join(reply.freed_nodes)
@@ -85,16 +85,16 @@ def _show(given: argparse.Namespace, context: Context, goal: RebalanceGoal) -> E
     return ExitCode.CONVERGED
 
 
-async def _apply(given: argparse.Namespace, context: Context, goal: RebalanceGoal) -> ExitCode:
+async def _apply(args: argparse.Namespace, context: Context, goal: RebalanceGoal) -> ExitCode:
     from dray.cli.connection import connected
     from dray.cli.wait.rebalanced import finish
 
     async with connected(context) as client:
-        reply = await client.update_rebalancing(start=goal, moves_max=given.moves)
+        reply = await client.update_rebalancing(start=goal, moves_max=args.moves)
         assert reply.run_id is not None, "asked to begin"
-        if given.detach:
+        if args.detach:
             return ExitCode.CONVERGED
-        return await finish(client, context, reply.run_id, given.timeout)
+        return await finish(client, context, reply.run_id, args.timeout)
 
 
 def _stop(context: Context) -> ExitCode:
@@ -120,18 +120,18 @@ def _set_automatic(context: Context, settings: RebalanceSettings) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _settings(given: argparse.Namespace, goal: RebalanceGoal) -> RebalanceSettings:
+def _settings(args: argparse.Namespace, goal: RebalanceGoal) -> RebalanceSettings:
     from dray.cli.exit_status import UsageError
     from dray.model import RebalanceMode
     from dray.views import RebalanceSettings
 
-    mode = RebalanceMode[given.automatic.upper()]
-    if not given.between:
+    mode = RebalanceMode[args.automatic.upper()]
+    if not args.between:
         return RebalanceSettings(mode, goal)
-    matched = _TIME_WINDOW.fullmatch(given.between)
+    matched = _TIME_WINDOW.fullmatch(args.between)
     numbers = [] if matched is None else [int(number) for number in matched.groups()]
     if not numbers or numbers[:2] == numbers[2:]:
         raise UsageError(
-            f"{given.between[:40]!r} is not a time of day", hint="write it as 02:00-05:00"
+            f"{args.between[:40]!r} is not a time of day", hint="write it as 02:00-05:00"
         )
     return RebalanceSettings(mode, goal, numbers[0] * 60 + numbers[1], numbers[2] * 60 + numbers[3])

@@ -19,7 +19,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Make this manager the only one, and print the next steps."""
     import asyncio
     import os
@@ -30,7 +30,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.host.readdressing import Readdressing
     from dray.host.supervision.services import detect_services
 
-    if not given.yes and not sys.stdin.isatty():
+    if not args.yes and not sys.stdin.isatty():
         raise UsageError("there is no terminal to ask for confirmation", hint="add --yes")
     if os.geteuid() != 0:
         raise FailedPrecondition(
@@ -40,7 +40,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     def confirm(others: str) -> bool:
         lost.append(others)
-        if given.yes:
+        if args.yes:
             return True
         question = f"Continue without {others}? Make sure that they are switched off. [y/N] "
         print(question, end="", file=context.err, flush=True)

@@ -25,21 +25,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Restart the services, and wait until they run again."""
     import asyncio
 
-    return asyncio.run(_restart(given, context))
+    return asyncio.run(_restart(args, context))
 
 
-async def _restart(given: argparse.Namespace, context: Context) -> ExitCode:
+async def _restart(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import parse_services
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
 
-    project, services = parse_services(given.services, given, context)
+    project, services = parse_services(args.services, args, context)
     async with connected(context) as client:
         reply = await client.restart_services(project, services)
         view = ChangesView(project, reply.revision, reply.services)
-        return await finish(client, context, given, project, view)
+        return await finish(client, context, args, project, view)

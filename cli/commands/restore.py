@@ -38,7 +38,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Restore the cluster, and print the next steps."""
     import socket
     from pathlib import Path
@@ -55,20 +55,20 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     layout = Layout()
     name, address = read_member_identity(layout)
-    name = given.name or name or dns_label(socket.gethostname().partition(".")[0]) or "manager"
-    address = given.address or address
+    name = args.name or name or dns_label(socket.gethostname().partition(".")[0]) or "manager"
+    address = args.address or address
     if not is_ip(address):
         raise UsageError("this machine has no address yet", hint="give its IP with --address")
-    path = Path(given.file)
+    path = Path(args.file)
     with path.open("rb") as file:
         has_key = is_encrypted_with_key(file, str(path))
     secret: Secret
     if not has_key:
-        secret = passphrase(given.passphrase_file, is_new=False)
-    elif given.key_file is None and not layout.secrets_key.exists():
+        secret = passphrase(args.passphrase_file, is_new=False)
+    elif args.key_file is None and not layout.secrets_key.exists():
         secret = {}  # decryption then fails and names the key that it needs
     else:
-        secret = read_key_file(Path(given.key_file or layout.secrets_key))
+        secret = read_key_file(Path(args.key_file or layout.secrets_key))
     restored = restore(
         path,
         secret,

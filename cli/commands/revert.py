@@ -33,35 +33,35 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Revert the service or the project, and wait for it to converge."""
     import asyncio
 
-    revert = _revert_project if given.service is None else _revert
-    return asyncio.run(revert(given, context))
+    revert = _revert_project if args.service is None else _revert
+    return asyncio.run(revert(args, context))
 
 
-async def _revert(given: argparse.Namespace, context: Context) -> ExitCode:
+async def _revert(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
 
-    name = parse_target(given.service, given, context, has_slot=False)
+    name = parse_target(args.service, args, context, has_slot=False)
     async with connected(context) as client:
-        reply = await client.revert_service(name.project, name.service, given.revision)
+        reply = await client.revert_service(name.project, name.service, args.revision)
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)
-        return await finish(client, context, given, name.project, view)
+        return await finish(client, context, args, name.project, view)
 
 
-async def _revert_project(given: argparse.Namespace, context: Context) -> ExitCode:
+async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import explicit_project
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
 
-    project = explicit_project(given, context)
+    project = explicit_project(args, context)
     if not project:
         raise UsageError(
             "no service or project is named",
@@ -75,4 +75,4 @@ async def _revert_project(given: argparse.Namespace, context: Context) -> ExitCo
         )
         context.warn(f"secrets{kept} stay at their current values, and so does the data in volumes")
         view = ChangesView(project, reply.revision, reply.services)
-        return await finish(client, context, given, project, view)
+        return await finish(client, context, args, project, view)

@@ -66,23 +66,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> int:
+def run(args: argparse.Namespace, context: Context) -> int:
     """Run the job or command and return its exit status; without one, run the daemons."""
     import asyncio
 
-    if not given.target:
-        if given.detach or given.interactive or given.tty or given.env or given.entrypoint:
+    if not args.target:
+        if args.detach or args.interactive or args.tty or args.env or args.entrypoint:
             raise UsageError("no service is given", hint="dray run -it SERVICE sh")
-        return daemon.run(given, context)
-    if given.command[:1] == ["--"]:
-        del given.command[0]
+        return daemon.run(args, context)
+    if args.command[:1] == ["--"]:
+        del args.command[0]
     try:
-        return asyncio.run(_run_service(given, context))
+        return asyncio.run(_run_service(args, context))
     except asyncio.CancelledError:
         return _SIGTERM_STATUS
 
 
-async def _run_service(given: argparse.Namespace, context: Context) -> int:
+async def _run_service(args: argparse.Namespace, context: Context) -> int:
     import asyncio
     import signal
 
@@ -95,19 +95,19 @@ async def _run_service(given: argparse.Namespace, context: Context) -> int:
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) is not signal.SIG_IGN:  # respect `nohup`
             asyncio.get_running_loop().add_signal_handler(number, main.cancel)
-    name = parse_target(given.target, given, context, has_slot=False)
-    is_inside = given.interactive or given.tty
+    name = parse_target(args.target, args, context, has_slot=False)
+    is_inside = args.interactive or args.tty
     async with connected(context) as client:
-        options = _build_run_options(given, context, is_inside=is_inside)
+        options = _build_run_options(args, context, is_inside=is_inside)
         creating = asyncio.create_task(client.run_service(name.project, name.service, options))
         try:
             created = await asyncio.shield(creating)
-            if given.detach:
+            if args.detach:
                 print(created.run, file=context.out)
                 return ExitCode.CONVERGED
             followed = FollowedRun(client, context, name.project, created.run)
             if is_inside and await followed.wait_until_running():
-                return await _run_interactive(client, name.project, created.run, given)
+                return await _run_interactive(client, name.project, created.run, args)
             await followed.stream_until_finished()
         except asyncio.CancelledError:
             created = await creating  # or the run would continue with nobody knowing its name
@@ -115,22 +115,22 @@ async def _run_service(given: argparse.Namespace, context: Context) -> int:
             with contextlib.suppress(DrayError):  # already finished
                 await client.stop_run(name.project, created.run)
             raise
-        if followed.is_silent and given.command and sys.stdin.isatty():
+        if followed.is_silent and args.command and sys.stdin.isatty():
             context.warn("it wrote no output; -it connects this terminal")
         return await followed.exit_code(name.service, created.number)
 
 
 async def _run_interactive(
-    client: Client, project: str, name: str, given: argparse.Namespace
+    client: Client, project: str, name: str, args: argparse.Namespace
 ) -> int:
     """Exec the command, attached to this terminal, in a container that is kept alive for it."""
     from dray.cli.console.terminal import run_attached, terminal_size
     from dray.views import ExecStart, TaskTarget
 
-    has_tty = not given.no_tty and sys.stdin.isatty() and sys.stdout.isatty()
+    has_tty = not args.no_tty and sys.stdin.isatty() and sys.stdout.isatty()
     start = ExecStart(
         TaskTarget(project=project, service=name),
-        tuple(_entrypoint(given) + given.command),
+        tuple(_entrypoint(args) + args.command),
         tty=has_tty,
         stdin=True,
         size=terminal_size() if has_tty else None,
@@ -143,12 +143,12 @@ async def _run_interactive(
 
 
 def _build_run_options(
-    given: argparse.Namespace, context: Context, *, is_inside: bool
+    args: argparse.Namespace, context: Context, *, is_inside: bool
 ) -> RunOptions:
     from dray.views import RunOptions
 
     environment = dict(context.settings.environment)
-    command, entrypoint = tuple(given.command), tuple(_entrypoint(given))
+    command, entrypoint = tuple(args.command), tuple(_entrypoint(args))
     if is_inside and not (command or entrypoint):
         raise UsageError("-i and -t need a command", hint="dray run -it SERVICE sh")
     if is_inside:
@@ -158,20 +158,20 @@ def _build_run_options(
         entrypoint,
         tuple(
             variable if "=" in variable else f"{variable}={environment[variable]}"
-            for variable in given.env
+            for variable in args.env
             if "=" in variable or variable in environment
         ),
-        given.user,
-        given.workdir,
-        given.no_deps,
-        given.name,
+        args.user,
+        args.workdir,
+        args.no_deps,
+        args.name,
     )
 
 
-def _entrypoint(given: argparse.Namespace) -> list[str]:
+def _entrypoint(args: argparse.Namespace) -> list[str]:
     import shlex
 
     try:
-        return shlex.split(given.entrypoint or "")
+        return shlex.split(args.entrypoint or "")
     except ValueError as error:
-        raise UsageError(f"--entrypoint {given.entrypoint!r}: {error}") from error
+        raise UsageError(f"--entrypoint {args.entrypoint!r}: {error}") from error

@@ -22,43 +22,43 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Scale the services, and wait for them to converge."""
     import asyncio
 
-    return asyncio.run(_scale(given, context))
+    return asyncio.run(_scale(args, context))
 
 
-async def _scale(given: argparse.Namespace, context: Context) -> ExitCode:
+async def _scale(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
     from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
 
-    project, replicas = _parse_scales(given, context)
+    project, replicas = _parse_scales(args, context)
     async with connected(context) as client:
-        stopped = [name for name, count in replicas.items() if not count and not given.detach]
+        stopped = [name for name, count in replicas.items() if not count and not args.detach]
         tasks = await list_tasks_to_stop(client, project, stopped)
         reply = await client.scale_services(project, replicas)
         view = ChangesView(project, reply.revision, reply.services)
-        status = await finish(client, context, given, project, view)
+        status = await finish(client, context, args, project, view)
         return status or await confirm_stopped(client, context, tasks)
 
 
-def _parse_scales(given: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:
+def _parse_scales(args: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:
     from dray.cli.command_line.targets import parse_target
     from dray.cli.exit_status import UsageError
 
     projects: set[str] = set()
     replicas: dict[str, int] = {}
-    for text in given.scales:
+    for text in args.scales:
         name, equals, number = text.partition("=")
         if not equals or not number.isdecimal() or len(number) > 9:
             raise UsageError(
                 f"{text!r} has no valid number of replicas",
                 hint="write SERVICE=REPLICAS, for example web=3",
             )
-        target = parse_target(name, given, context, has_slot=False)
+        target = parse_target(name, args, context, has_slot=False)
         projects.add(target.project)
         replicas[target.service] = int(number)
     if len(projects) > 1:

@@ -15,6 +15,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_daemon_actions(parser, "scheduler")
 
 
-def run(given: argparse.Namespace, _context: Context) -> int:
+def run(args: argparse.Namespace, _context: Context) -> int:
     """Hand over to the daemon."""
-    return run_daemon("scheduler", given.action, given.settings)
+    return run_daemon("scheduler", args.action, args.settings)

@@ -16,7 +16,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.epilog += "line: # yaml-language-server: $schema=compose.schema.json"
 
 
-def run(_given: argparse.Namespace, context: Context) -> ExitCode:
+def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Print the schema."""
     import json
 

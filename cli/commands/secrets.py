@@ -43,17 +43,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    return _ACTIONS[given.action](given, context)
+    return _ACTIONS[args.action](args, context)
 
 
-def _list(given: argparse.Namespace, context: Context) -> ExitCode:
+def _list(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.secrets import SecretsView, list_secrets
     from dray.clock import SystemClock
 
-    project = explicit_project(given, context)
+    project = explicit_project(args, context)
     projects = ask(context, lambda client: _fetch_projects(client, project))
     context.show(SecretsView(list_secrets(projects), SystemClock().unix_s()))
     return ExitCode.CONVERGED
@@ -81,7 +81,7 @@ async def _fetch_projects(client: Client, project: str) -> list[GetProjectRespon
     return replies
 
 
-def _show(_given: argparse.Namespace, context: Context) -> ExitCode:
+def _show(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.secrets_keys import SecretsKeysView
     from dray.clock import SystemClock
@@ -91,10 +91,10 @@ def _show(_given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _rotate(given: argparse.Namespace, context: Context) -> ExitCode:
+def _rotate(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
 
-    if given.finish:
+    if args.finish:
         kept = ask(context, lambda client: client.retire_secrets_keys()).keys[0]
         print(f"key {kept.number:08x}: the only key now", file=context.out)
         return ExitCode.CONVERGED

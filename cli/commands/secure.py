@@ -19,7 +19,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add no arguments: the host's settings have everything that is needed."""
 
 
-def run(_given: argparse.Namespace, context: Context) -> ExitCode:
+def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Migrate the cluster, and list the nodes that did not follow."""
     import asyncio
 

@@ -18,27 +18,27 @@ if TYPE_CHECKING:
 __all__ = ["add_arguments", "run"]
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Start the services, and wait until they run."""
     import asyncio
 
     from dray.cli.command_line.targets import parse_services
 
-    project, names = parse_services(given.services, given, context)
-    return asyncio.run(_start(given, context, project, names))
+    project, names = parse_services(args.services, args, context)
+    return asyncio.run(_start(args, context, project, names))
 
 
 async def _start(
-    given: argparse.Namespace, context: Context, project: str, names: list[str]
+    args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
-    from dray.cli.commands.stop import chosen_services, scale
+    from dray.cli.commands.stop import scale, select_services
     from dray.cli.connection import connected
     from dray.cli.rollout.progress import Progress
     from dray.cli.wait.converged import wait_for
     from dray.model import JOB_KINDS, ServiceModeKind
 
     async with connected(context) as client:
-        found = await chosen_services(client, project, names)
+        found = await select_services(client, project, names)
         for name in names:
             spec = found[name].record.spec
             kind = spec.mode.kind
@@ -51,7 +51,10 @@ async def _start(
             elif kind is not ServiceModeKind.REPLICATED:
                 context.warn(f"{name} is not changed: it runs on every node")
         off = [each.record for each in found.values() if each.record.spec.is_stopped]
-        before = {each.spec.name: await _before(client, project, each.spec.name) for each in off}
+        before = {
+            each.spec.name: await _last_replica_count(client, project, each.spec.name)
+            for each in off
+        }
         if names:  # whoever names one that never ran wants it to run
             wanted = {name: number or 1 for name, number in before.items()}
         else:
@@ -60,7 +63,7 @@ async def _start(
             for name in (name for name, number in before.items() if number and name not in stopped):
                 hint = f"`dray start {project}/{name}` starts it"
                 context.warn(f"{name} stays stopped: the last `dray stop` did not name it; {hint}")
-        status = await scale(client, context, given, project, wanted)
+        status = await scale(client, context, args, project, wanted)
         # Exit code 0 says that they run, also of services that were not stopped.
         active = {
             name: service.record.revision
@@ -69,9 +72,9 @@ async def _start(
             and not service.record.spec.is_stopped
             and not service.is_converged
         }
-        if status or given.detach or not active:
+        if status or args.detach or not active:
             return status
-        return await wait_for(client, context, project, Progress(active), given.timeout)
+        return await wait_for(client, context, project, Progress(active), args.timeout)
 
 
 def _last_stopped(off: Iterable[ServiceRecord]) -> set[str]:
@@ -83,7 +86,7 @@ def _last_stopped(off: Iterable[ServiceRecord]) -> set[str]:
     return {each.spec.name for each in by_age if each.request_id == by_age[-1].request_id}
 
 
-async def _before(client: Client, project: str, service: str) -> int:
+async def _last_replica_count(client: Client, project: str, service: str) -> int:
     """Return how many replicas a service had when it last had any; 0: never."""
     revisions = (await client.list_revisions(project, service)).revisions
     return next((each.spec.mode.replicas for each in revisions if each.spec.mode.replicas), 0)

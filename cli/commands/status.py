@@ -29,7 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(_given: argparse.Namespace, context: Context) -> ExitCode:
+def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the status; the exit status says whether there is a leader with quorum."""
     from dataclasses import replace
 

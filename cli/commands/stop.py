@@ -18,21 +18,21 @@ if TYPE_CHECKING:
     from dray.model import ServiceSpec
     from dray.views import Job, Run, Service
 
-__all__ = ["add_arguments", "chosen_services", "run", "scale"]
+__all__ = ["add_arguments", "run", "scale", "select_services"]
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Stop the services, and wait until their containers have ended."""
     import asyncio
 
     from dray.cli.command_line.targets import parse_services
 
-    project, names = parse_services(given.services, given, context)
-    return asyncio.run(_stop(given, context, project, names))
+    project, names = parse_services(args.services, args, context)
+    return asyncio.run(_stop(args, context, project, names))
 
 
 async def _stop(
-    given: argparse.Namespace, context: Context, project: str, names: list[str]
+    args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
     from dray.cli.connection import connected
     from dray.cli.wait.converged import finish
@@ -40,22 +40,22 @@ async def _stop(
 
     async with connected(context) as client:
         runs, others = await _split_names(client, context, project, names)
-        services = await chosen_services(client, project, others) if others or not names else {}
+        services = await select_services(client, project, others) if others or not names else {}
         stoppable, is_partial = _select_stoppable(context, project, services)
-        tasks = [] if given.detach else await list_tasks_to_stop(client, project)
+        tasks = [] if args.detach else await list_tasks_to_stop(client, project)
         view = await _scale_to_zero(client, context, project, stoppable)
         if not names:  # listed only now, when no schedule can start another one
             runs = await _list_scheduled_runs(client, project, stoppable)
         await _end_runs(client, context, project, runs)
         status = ExitCode.CONVERGED
         if view is not None:
-            status = await finish(client, context, given, project, view)
+            status = await finish(client, context, args, project, view)
         elif not runs:
             context.warn("nothing to stop")
-        if not given.detach:
+        if not args.detach:
             stopped = {*stoppable, *runs}
             tasks = [task for task in tasks if task.slot.service in stopped]
-            status = status or await _wait_for_runs(client, context, project, runs, given.timeout)
+            status = status or await _wait_for_runs(client, context, project, runs, args.timeout)
             status = status or await confirm_stopped(client, context, tasks)
     return status or (ExitCode.REFUSED if names and is_partial else ExitCode.CONVERGED)
 
@@ -193,7 +193,7 @@ async def _wait_for_runs(
     return ExitCode.CONVERGED
 
 
-async def chosen_services(client: Client, project: str, names: list[str]) -> dict[str, Service]:
+async def select_services(client: Client, project: str, names: list[str]) -> dict[str, Service]:
     """Return services of a project by name.
 
     Args:
@@ -218,17 +218,17 @@ async def chosen_services(client: Client, project: str, names: list[str]) -> dic
 async def scale(
     client: Client,
     context: Context,
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     project: str,
     replicas: Mapping[str, int],
 ) -> ExitCode:
-    """Scale services, and wait for them as `given` says."""
+    """Scale services, and wait for them as `args` says."""
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
 
     if not replicas:
-        context.warn(f"nothing to {given.verb}")
+        context.warn(f"nothing to {args.verb}")
         return ExitCode.CONVERGED
     reply = await client.scale_services(project, replicas)
     view = ChangesView(project, reply.revision, reply.services)
-    return await finish(client, context, given, project, view)
+    return await finish(client, context, args, project, view)

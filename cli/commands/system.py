@@ -47,24 +47,24 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     prune.add_argument("-y", "--yes", action="store_true", help="do not ask for confirmation")
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    return _usage(given, context) if given.action == "df" else _prune(given, context)
+    return _usage(args, context) if args.action == "df" else _prune(args, context)
 
 
-def _usage(given: argparse.Namespace, context: Context) -> ExitCode:
+def _usage(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import DiskView
 
-    inventory = ask(context, lambda client: fetch_inventory(client, given.nodes, with_sizes=True))
+    inventory = ask(context, lambda client: fetch_inventory(client, args.nodes, with_sizes=True))
     context.show(DiskView(inventory.nodes))
     for line in inventory.missing:
         context.warn(f"warning: {line}")
     return ExitCode.CONVERGED
 
 
-def _prune(given: argparse.Namespace, context: Context) -> ExitCode:
+def _prune(args: argparse.Namespace, context: Context) -> ExitCode:
     """List what would be removed, ask for confirmation, and remove exactly that."""
     import sys
 
@@ -78,16 +78,16 @@ def _prune(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.text import bytes_text, pluralize
 
     async def plan(client: Client) -> tuple[list[NodePrunePlan], tuple[str, ...]]:
-        inventory = await fetch_inventory(client, given.nodes, with_sizes=True)
+        inventory = await fetch_inventory(client, args.nodes, with_sizes=True)
         needed = await needed_images(client)
-        prunes = plan_prune(inventory.nodes, needed, is_all=given.all, with_volumes=given.volumes)
+        prunes = plan_prune(inventory.nodes, needed, is_all=args.all, with_volumes=args.volumes)
         return prunes, inventory.missing
 
     prunes, missing = ask(context, plan)
     for line in missing:
         context.warn(f"warning: {line}")
     if not prunes:
-        more = "" if given.all else "; `--all` includes images with a tag"
+        more = "" if args.all else "; `--all` includes images with a tag"
         print(f"nothing to remove{more}", file=context.out)
         return ExitCode.CONVERGED
     for prune in prunes:
@@ -95,7 +95,7 @@ def _prune(given: argparse.Namespace, context: Context) -> ExitCode:
     context.out.flush()
     freed = bytes_text(sum(prune.bytes_min for prune in prunes))
     where = pluralize(len(prunes), "node")
-    if not given.yes:
+    if not args.yes:
         if not sys.stdin.isatty():
             raise UsageError("confirmation is needed, and this is not a terminal", hint="add --yes")
         if not is_confirmed(

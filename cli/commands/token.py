@@ -65,18 +65,18 @@ def _add_create_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    return _ACTIONS[given.action or "create"](given, context)
+    return _ACTIONS[args.action or "create"](args, context)
 
 
-def _create(given: argparse.Namespace, context: Context) -> ExitCode:
+def _create(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.access.tokens import create_token, read_ca_key
     from dray.cli.connection import ask
     from dray.views import TokenKind
 
-    user = getattr(given, "user", "")
-    kind = TokenKind.MANAGER if getattr(given, "manager", False) else TokenKind.WORKER
+    user = getattr(args, "user", "")
+    kind = TokenKind.MANAGER if getattr(args, "manager", False) else TokenKind.WORKER
     authority = read_ca_key(context)
     made = ask(
         context,
@@ -85,8 +85,8 @@ def _create(given: argparse.Namespace, context: Context) -> ExitCode:
             authority,
             TokenKind.USER if user else kind,
             user=user,
-            ttl_s=getattr(given, "ttl", None),
-            uses_max=getattr(given, "uses", None),
+            ttl_s=getattr(args, "ttl", None),
+            uses_max=getattr(args, "uses", None),
             hosts=context.settings.hosts,
         ),
     )
@@ -107,7 +107,7 @@ def show_command(made: CreatedToken, context: Context) -> None:
     print(f"  {made.command}", file=context.err)
 
 
-def _list(_given: argparse.Namespace, context: Context) -> ExitCode:
+def _list(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.access import TokensView
     from dray.clock import SystemClock
@@ -117,13 +117,13 @@ def _list(_given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
+def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
     from functools import partial
 
     from dray.cli.connection import ask
     from dray.client import Client
 
-    for token_id in given.tokens:
+    for token_id in args.tokens:
         ask(context, partial(Client.remove_token, token_id=token_id))
         print(f"token {token_id}: revoked", file=context.out)
     return ExitCode.CONVERGED

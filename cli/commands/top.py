@@ -24,13 +24,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--once", action="store_true", help="print it once and exit")
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Open the TUI on its usage page; print it once if the output is not a terminal."""
     from dray.cli.commands.ui import INSTALL_COMMAND, is_installed, is_terminal, show
     from dray.cli.connection import ask
 
-    project = explicit_project(given, context)
-    if not given.once and is_terminal():
+    project = explicit_project(args, context)
+    if not args.once and is_terminal():
         if is_installed():
             from dray.cli.ui.core.locations import PageKind
 

@@ -44,7 +44,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_project(parser, default="all projects")
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the TUI until the user quits."""
     from dray.cli.ui.core.locations import PageKind
 
@@ -55,7 +55,7 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
         )
     if not is_terminal():
         raise UsageError("this is not a terminal", hint="`dray ps` and `dray ls` print lists")
-    return asyncio.run(show(context, explicit_project(given, context), PageKind(given.page)))
+    return asyncio.run(show(context, explicit_project(args, context), PageKind(args.page)))
 
 
 def is_installed() -> bool:

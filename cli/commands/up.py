@@ -94,39 +94,39 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> int:
+def run(args: argparse.Namespace, context: Context) -> int:
     """Deploy the project, and follow its files if that is asked for."""
-    _check_pull(given)
-    if not given.watch:
-        return _deploy(given, context)
+    _check_pull(args)
+    if not args.watch:
+        return _deploy(args, context)
     from dray.cli.exit_status import UsageError
     from dray.cli.watching.loop import watch
 
-    if given.dry_run or given.detach:
+    if args.dry_run or args.detach:
         raise UsageError("--watch goes on until Ctrl-C, so it has no --dry-run and no --detach")
-    status = 0 if getattr(given, "no_up", False) else _deploy(given, context)
+    status = 0 if getattr(args, "no_up", False) else _deploy(args, context)
     if status not in (ExitCode.CONVERGED, ExitCode.TIMED_OUT):
         return status
-    project, rules = _load_watch_rules(given, context)
-    return watch(given, context, project, rules, _deploy)
+    project, rules = _load_watch_rules(args, context)
+    return watch(args, context, project, rules, _deploy)
 
 
-def _check_pull(given: argparse.Namespace) -> None:
+def _check_pull(args: argparse.Namespace) -> None:
     """Treat a word after --pull that is not a policy as a service, as in `up --pull web`."""
     from dray.cli.exit_status import UsageError
 
-    pull = getattr(given, "pull", "")
+    pull = getattr(args, "pull", "")
     if pull in ("never", "build", "policy"):
         raise UsageError(
             f"--pull is `always` or `missing`, not `{pull}`", hint="set `pull_policy` in the file"
         )
     if pull not in ("", "always", "missing"):
-        given.services, pull = [pull, *given.services], "always"
-    given.pull = pull
+        args.services, pull = [pull, *args.services], "always"
+    args.pull = pull
 
 
 def _load_watch_rules(
-    given: argparse.Namespace, context: Context
+    args: argparse.Namespace, context: Context
 ) -> tuple[str, tuple[WatchRule, ...]]:
     """Return the project's name and its watch rules."""
     from pathlib import Path
@@ -137,13 +137,13 @@ def _load_watch_rules(
     from dray.files import DiskFiles
 
     files = DiskFiles()
-    request = load_request(given, dict(context.settings.environment), str(Path.cwd()), files)
+    request = load_request(args, dict(context.settings.environment), str(Path.cwd()), files)
     loaded = load(request, files)
     assert not isinstance(loaded, Rejected), "it was loaded a moment ago"
-    return loaded.project.name, parse_watch_rules(loaded.config, given.services)
+    return loaded.project.name, parse_watch_rules(loaded.config, args.services)
 
 
-def _deploy(given: argparse.Namespace, context: Context) -> int:
+def _deploy(args: argparse.Namespace, context: Context) -> int:
     """Load the files, apply the project, and wait for it."""
     import asyncio
     import dataclasses
@@ -156,8 +156,8 @@ def _deploy(given: argparse.Namespace, context: Context) -> int:
     from dray.errors import DrayError
     from dray.files import DiskFiles
 
-    given.detach = given.detach and not given.wait
-    if given.services and given.remove_orphans:
+    args.detach = args.detach and not args.wait
+    if args.services and args.remove_orphans:
         raise UsageError(
             "--remove-orphans needs the whole file: name no services",
             hint="use only one of the two",
@@ -165,8 +165,8 @@ def _deploy(given: argparse.Namespace, context: Context) -> int:
     files = DiskFiles()
     read_at_s = time.monotonic()
     environment = dict(context.settings.environment)
-    request = load_request(given, environment, str(Path.cwd()), files)
-    request = dataclasses.replace(request, services=tuple(given.services))
+    request = load_request(args, environment, str(Path.cwd()), files)
+    request = dataclasses.replace(request, services=tuple(args.services))
     loaded = load(request, files)
     if isinstance(loaded, Rejected):
         return _refuse(context, loaded.problems)
@@ -176,24 +176,24 @@ def _deploy(given: argparse.Namespace, context: Context) -> int:
         return _refuse(context, loaded.refusals)
     for problem in loaded.ignored:
         context.warn(f"ignored: {problem}")
-    loaded = _with_local_files(given, context, loaded, request)
+    loaded = _with_local_files(args, context, loaded, request)
     if loaded.refusals:
         return _refuse(context, loaded.refusals)
     in_file = frozenset(service.name for service in loaded.project.services)
-    loaded = _select_services(given, loaded)
+    loaded = _select_services(args, loaded)
     images: dict[str, str] = {}
     if loaded.builds:
         from dray.cli.compose.images import build_images
 
-        loaded, images = build_images(given, context, loaded)
+        loaded, images = build_images(args, context, loaded)
     try:
-        return asyncio.run(_apply(given, context, loaded, in_file, images, read_at_s))
+        return asyncio.run(_apply(args, context, loaded, in_file, images, read_at_s))
     except DrayError as error:
         add_source_position(error, loaded)
         raise
 
 
-def _select_services(given: argparse.Namespace, loaded: Loaded) -> Loaded:
+def _select_services(args: argparse.Namespace, loaded: Loaded) -> Loaded:
     """Return the project with only the requested services, at the requested scale."""
     import dataclasses
 
@@ -201,14 +201,14 @@ def _select_services(given: argparse.Namespace, loaded: Loaded) -> Loaded:
     from dray.cli.compose.selection import scaled, select
 
     project = loaded.project
-    if given.services:
-        project = select(project, given.services, with_dependencies=not given.no_deps)
+    if args.services:
+        project = select(project, args.services, with_dependencies=not args.no_deps)
     builds = order_builds(loaded.builds, {service.name for service in project.services})
-    return dataclasses.replace(loaded, project=scaled(project, dict(given.scales)), builds=builds)
+    return dataclasses.replace(loaded, project=scaled(project, dict(args.scales)), builds=builds)
 
 
 def _with_local_files(
-    given: argparse.Namespace, context: Context, loaded: Loaded, request: LoadRequest
+    args: argparse.Namespace, context: Context, loaded: Loaded, request: LoadRequest
 ) -> Loaded:
     """Return the project with copies of the files that nodes lack, or with refusals."""
     import dataclasses
@@ -217,7 +217,7 @@ def _with_local_files(
     from dray.cli.compose.mount_check import resolve_mounts
 
     directory = request.project_directory or os.path.dirname(request.files[0])
-    if given.watch:
+    if args.watch:
         from dray.cli.watching.core import parse_watch_rules
         from dray.cli.watching.restart_files import with_sync_restart_files
 
@@ -226,9 +226,9 @@ def _with_local_files(
         )
         loaded = dataclasses.replace(loaded, project=started)
     services = frozenset(
-        service.name for service in _select_services(given, loaded).project.services
+        service.name for service in _select_services(args, loaded).project.services
     )
-    return resolve_mounts(context, loaded, directory, services, is_recreated=given.force_recreate)
+    return resolve_mounts(context, loaded, directory, services, is_recreated=args.force_recreate)
 
 
 def add_source_position(error: DrayError, loaded: Loaded) -> None:
@@ -256,7 +256,7 @@ def _refuse(context: Context, problems: tuple[Problem, ...]) -> ExitCode:
     return ExitCode.REFUSED
 
 
-def _tell_orphans(
+def _warn_about_orphans(
     context: Context, project: str, changes: Sequence[ServiceChange], in_file: Collection[str]
 ) -> list[ServiceChange]:
     """Warn of services that the file lacks; return the changes without unselected services."""
@@ -272,7 +272,7 @@ def _tell_orphans(
 
 
 async def _apply(
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     context: Context,
     loaded: Loaded,
     in_file: Collection[str],
@@ -282,7 +282,7 @@ async def _apply(
     """Apply a project, or a part of it, and wait for it.
 
     Args:
-        given: The command line.
+        args: The command line.
         context: Where to write.
         loaded: What is applied.
         in_file: All services of the file.
@@ -302,19 +302,19 @@ async def _apply(
     credentials = await asyncio.to_thread(_registry_logins, context, project)
     async with connected(context) as client:
         await _warn_of_host_names(client, context, loaded)
-        project = await pin_images(client, project, credentials, context.warn, pull=given.pull)
-        if not given.dry_run:
+        project = await pin_images(client, project, credentials, context.warn, pull=args.pull)
+        if not args.dry_run:
             await _prepare(client, context, project, built, credentials)
         reply = await retry_after_removal(
             client,
             context,
             project.name,
-            given.timeout,
+            args.timeout,
             lambda: client.apply_project(
                 project,
-                Write(dry_run=given.dry_run),
-                remove_absent_services=given.remove_orphans,
-                force_replace=given.force_recreate,
+                Write(dry_run=args.dry_run),
+                remove_absent_services=args.remove_orphans,
+                force_replace=args.force_recreate,
                 registry_credentials=credentials,
             ),
         )
@@ -325,14 +325,14 @@ async def _apply(
         from dray.cli.wait.overwritten import warn_about_overwritten, was_replaced
 
         print_warnings(context, reply.header)
-        changes = _tell_orphans(context, project.name, reply.services, in_file)
+        changes = _warn_about_orphans(context, project.name, reply.services, in_file)
         reply = dataclasses.replace(reply, services=tuple(changes))
-        if given.dry_run:
+        if args.dry_run:
             return _show_plan(context, project, reply)
         view = ChangesView(project.name, reply.revision, reply.services)
         await warn_about_overwritten(client, context, project.name, reply.services, read_ago_s)
-        status = await finish(client, context, given, project.name, view)
-        if status is not ExitCode.CONVERGED or given.detach:
+        status = await finish(client, context, args, project.name, view)
+        if status is not ExitCode.CONVERGED or args.detach:
             return status
         is_replaced = await was_replaced(client, context, project.name, reply.services)
         return ExitCode.REFUSED if is_replaced else status
@@ -353,9 +353,9 @@ async def _warn_of_host_names(client: Client, context: Context, loaded: Loaded) 
     if any(service.dray.ingress for service in services):
         from dray.cli.compose.host_names import host_warnings
 
-        for service, why in await host_warnings(client, services):
+        for service, reason in await host_warnings(client, services):
             position = _position_prefix(loaded, f"services.{service}.x-dray.ingress")
-            context.warn(f"warning: {position}{why}")
+            context.warn(f"warning: {position}{reason}")
 
 
 async def _prepare(

@@ -98,12 +98,12 @@ def _parse_amount(text: str, parse: Callable[[str], int]) -> int:
         raise argparse.ArgumentTypeError(str(error)) from error
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    return _ACTIONS[given.action](given, context)
+    return _ACTIONS[args.action](args, context)
 
 
-def _add(given: argparse.Namespace, context: Context) -> ExitCode:
+def _add(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.access.tokens import create_token, read_ca_key
     from dray.cli.connection import ask
     from dray.cli.views.access import describe_permissions
@@ -113,8 +113,8 @@ def _add(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.views import Role, TokenKind, User
 
     authority = read_ca_key(context)
-    role, projects = Role[given.role.upper()], tuple(given.projects or ())
-    user = User(given.name, role, projects, quota=_updated_quota(given, None))
+    role, projects = Role[args.role.upper()], tuple(args.projects or ())
+    user = User(args.name, role, projects, quota=_updated_quota(args, None))
 
     async def add(client: Client) -> tuple[CreatedToken, User]:
         try:
@@ -137,7 +137,7 @@ def _add(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _set(given: argparse.Namespace, context: Context) -> ExitCode:
+def _set(args: argparse.Namespace, context: Context) -> ExitCode:
     import dataclasses
 
     from dray.cli.connection import ask
@@ -145,23 +145,23 @@ def _set(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.errors import NotFound
     from dray.views import Role
 
-    if all(value is None for value in (given.role, given.projects, _updated_quota(given, None))):
+    if all(value is None for value in (args.role, args.projects, _updated_quota(args, None))):
         raise UsageError(
             "nothing to change", hint="--role, --project, --cpus, --memory or --replicas"
         )
 
     async def change(client: Client) -> User:
         users = (await client.list_users()).users
-        known = next((user for user in users if user.name == given.name), None)
+        known = next((user for user in users if user.name == args.name), None)
         if known is None:
             raise NotFound(
-                f"there is no user {given.name}",
-                hint=f"`dray user add {given.name} --role ROLE` adds them",
+                f"there is no user {args.name}",
+                hint=f"`dray user add {args.name} --role ROLE` adds them",
             )
-        role = Role[given.role.upper()] if given.role else known.role
+        role = Role[args.role.upper()] if args.role else known.role
         kept = known.projects if role is Role.DEPLOYER else ()
-        projects = kept if given.projects is None else tuple(given.projects)
-        quota = _updated_quota(given, known.quota if role is known.role else None)
+        projects = kept if args.projects is None else tuple(args.projects)
+        quota = _updated_quota(args, known.quota if role is known.role else None)
         wanted = dataclasses.replace(known, role=role, projects=projects, quota=quota)
         return (await client.set_user(wanted)).user or wanted
 
@@ -175,16 +175,16 @@ def _describe_user(user: User) -> str:
     return f"user {user.name}: may {describe_permissions(user)}"
 
 
-def _updated_quota(given: argparse.Namespace, known: Quota | None) -> Quota | None:
+def _updated_quota(args: argparse.Namespace, known: Quota | None) -> Quota | None:
     """Return a quota updated from the command line; None if neither sets a limit."""
     import dataclasses
 
     from dray.views import Quota
 
     flags = {
-        "cpu_millis": given.cpus,
-        "memory_bytes": given.memory,
-        "replicas": given.replicas,
+        "cpu_millis": args.cpus,
+        "memory_bytes": args.memory,
+        "replicas": args.replicas,
     }
     changes = {
         name: None if amount == _NO_LIMIT else amount
@@ -194,7 +194,7 @@ def _updated_quota(given: argparse.Namespace, known: Quota | None) -> Quota | No
     return dataclasses.replace(known or Quota(), **changes) if changes else known
 
 
-def _list(_given: argparse.Namespace, context: Context) -> ExitCode:
+def _list(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.access import UsersView
     from dray.clock import SystemClock
@@ -204,13 +204,13 @@ def _list(_given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
+def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
     from functools import partial
 
     from dray.cli.connection import ask
     from dray.client import Client
 
-    for name in given.names:
+    for name in args.names:
         ask(context, partial(Client.remove_user, user=name))
         print(f"user {name}: removed", file=context.out)
     return ExitCode.CONVERGED

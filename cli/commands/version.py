@@ -40,7 +40,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the client's version first, then those that the cluster reports."""
     import platform
 
@@ -48,11 +48,11 @@ def run(given: argparse.Namespace, context: Context) -> ExitCode:
 
     system = f"{platform.system().lower()}/{platform.machine()}"
     components = [ComponentVersion("client", __version__, platform.python_version(), system)]
-    if not given.client and _has_cluster(context.settings, given.timeout):
+    if not args.client and _has_cluster(context.settings, args.timeout):
         from dray.cli.connection import ask
 
         try:
-            components += ask(context, lambda client: _fetch_versions(client, given.timeout))
+            components += ask(context, lambda client: _fetch_versions(client, args.timeout))
         except DrayError as error:
             context.warn(f"warning: the cluster's versions are unknown: {error}")
     context.show(VersionsView(tuple(components)))

@@ -80,21 +80,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         )
 
 
-def run(given: argparse.Namespace, context: Context) -> ExitCode:
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
     import asyncio
 
-    if given.action == "ls":
-        return _list(given, context)
-    if given.action == "recover":
+    if args.action == "ls":
+        return _list(args, context)
+    if args.action == "recover":
         from dray.cli.storage.recovery import recover
 
-        return asyncio.run(recover(given, context, lambda text: _confirm(given, context, text)))
+        return asyncio.run(recover(args, context, lambda text: _confirm(args, context, text)))
     actions = {"cp": _copy, "backup": _backup, "restore": _restore, "move": _move, "rm": _remove}
-    return asyncio.run(actions[given.action](given, context))
+    return asyncio.run(actions[args.action](args, context))
 
 
-def _list(given: argparse.Namespace, context: Context) -> ExitCode:
+def _list(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.storage.core import volumes_of
     from dray.cli.storage.inventory import fetch_inventory
@@ -102,9 +102,9 @@ def _list(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.clock import SystemClock
 
     inventory = ask(
-        context, lambda client: fetch_inventory(client, given.nodes, with_sizes=given.size)
+        context, lambda client: fetch_inventory(client, args.nodes, with_sizes=args.size)
     )
-    volumes = volumes_of(inventory.nodes, given.project_name or "", is_all=given.all)
+    volumes = volumes_of(inventory.nodes, args.project_name or "", is_all=args.all)
     context.show(VolumesView(volumes, SystemClock().unix_s()))
     for line in inventory.missing:
         context.warn(f"warning: {line}")
@@ -138,7 +138,7 @@ async def _find_volumes(
     """
     from dray.cli.storage.core import find_volumes_by_name
     from dray.cli.storage.inventory import fetch_inventory
-    from dray.cli.storage.recovery import chosen_copies
+    from dray.cli.storage.recovery import select_copies
     from dray.errors import Unavailable
 
     known = await fetch_inventory(client, nodes, with_sizes=with_sizes)
@@ -152,7 +152,7 @@ async def _find_volumes(
             )
         if not copies:
             raise UsageError(f"no node has a volume {name}", hint="see `dray volume ls`")
-        copies = chosen_copies(name, copies, is_named=bool(nodes), is_removal=is_removal)
+        copies = select_copies(name, copies, is_named=bool(nodes), is_removal=is_removal)
         if len(copies) > 1 and not nodes:
             where = ", ".join(node for node, _ in copies)
             raise UsageError(
@@ -172,7 +172,7 @@ async def _find_volumes(
 async def _find_one_volume(
     client: Client,
     context: Context,
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     name: str,
     *,
     is_sure: bool = False,
@@ -180,7 +180,7 @@ async def _find_one_volume(
     """Find the single copy of a volume that the command means."""
     from dray.views import VolumeTarget
 
-    copies = await _find_volumes(client, context, [name], given.nodes, is_sure=is_sure)
+    copies = await _find_volumes(client, context, [name], args.nodes, is_sure=is_sure)
     if len(copies) > 1:
         raise UsageError(
             f"{name} is on {len(copies)} of these nodes", hint="choose one with --node NODE"
@@ -196,33 +196,33 @@ async def _find_one_volume(
     return VolumeTarget(node, volume.name, volume.project), volume
 
 
-async def _copy(given: argparse.Namespace, context: Context) -> ExitCode:
+async def _copy(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.commands.cp import copy_and_report, parse_copy_sides
     from dray.cli.connection import connected
     from dray.views import CopyOptions, TaskTarget
 
     example = "dray volume cp ./file shop/data:/, or dray volume cp shop/data:/file ."
-    source, target = parse_copy_sides(given, example)
+    source, target = parse_copy_sides(args, example)
     name, path = source or target or ("", "")
     async with connected(context) as client:
-        volume, _ = await _find_one_volume(client, context, given, name)
+        volume, _ = await _find_one_volume(client, context, args, name)
         options = CopyOptions(
-            TaskTarget(), path, given.archive, follow_links=given.follow_link, volume=volume
+            TaskTarget(), path, args.archive, follow_links=args.follow_link, volume=volume
         )
-        await copy_and_report(client, context, given, options, is_out=source is not None)
+        await copy_and_report(client, context, args, options, is_out=source is not None)
     return ExitCode.CONVERGED
 
 
-async def _backup(given: argparse.Namespace, context: Context) -> ExitCode:
+async def _backup(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     from dray.cli.connection import connected
     from dray.cli.storage.volume_copies import save
     from dray.cli.views.text import bytes_text
 
-    path = await asyncio.to_thread(_require_new_path, given.file)
+    path = await asyncio.to_thread(_require_new_path, args.file)
     async with connected(context) as client:
-        target, volume = await _find_one_volume(client, context, given, given.volume)
+        target, volume = await _find_one_volume(client, context, args, args.volume)
         if volume.users:
             context.warn(
                 f"warning: {', '.join(volume.users)} may write to it during the copy; for a "
@@ -231,7 +231,7 @@ async def _backup(given: argparse.Namespace, context: Context) -> ExitCode:
         size, warning = await save(client, target, path, is_in_use=bool(volume.users))
     if warning:
         context.warn(f"warning: {warning}")
-    print(f"{given.volume} on {target.node} saved: {bytes_text(size)} in {path}", file=context.out)
+    print(f"{args.volume} on {target.node} saved: {bytes_text(size)} in {path}", file=context.out)
     return ExitCode.CONVERGED
 
 
@@ -253,7 +253,7 @@ def _unused_backup_path(name: str) -> Path:
     return next(path for path in (Path(name).absolute() for name in names) if not path.exists())
 
 
-async def _restore(given: argparse.Namespace, context: Context) -> ExitCode:
+async def _restore(args: argparse.Namespace, context: Context) -> ExitCode:
     """Check the backup, save what the volume has, and only then replace it."""
     import asyncio
     from pathlib import Path
@@ -263,21 +263,21 @@ async def _restore(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.text import bytes_text
     from dray.errors import DrayError, ErrorCode, FailedPrecondition
 
-    path = Path(given.file)
+    path = Path(args.file)
     backup = await asyncio.to_thread(check_backup, path)
     size = bytes_text(backup.content_bytes)
     if not backup.has_checksum:
         context.warn(f"warning: {path} has no checksum: damage inside its files cannot be detected")
     async with connected(context) as client:
-        target, volume = await _find_one_volume(client, context, given, given.volume)
+        target, volume = await _find_one_volume(client, context, args, args.volume)
         if volume.users:
             raise FailedPrecondition(
-                f"{', '.join(volume.users)} uses {given.volume}",
+                f"{', '.join(volume.users)} uses {args.volume}",
                 hint="stop the service first: `dray stop`, and `dray start` afterwards",
             )
         await check_node(client, target)
         before = await asyncio.to_thread(_unused_backup_path, f"{volume.name}-before-restore")
-        _confirm(given, context, f"Replace the data of {given.volume} on {target.node} by {size}?")
+        _confirm(args, context, f"Replace the data of {args.volume} on {target.node} by {size}?")
         await save(client, target, before)
         print(f"the old data is in {before}", file=context.out, flush=True)
         try:
@@ -286,11 +286,11 @@ async def _restore(given: argparse.Namespace, context: Context) -> ExitCode:
             if error.code not in (ErrorCode.FAILED_PRECONDITION, ErrorCode.INVALID_ARGUMENT):
                 error.hint = "the volume has all of its old data or all of the backup; retry"
             raise
-    print(f"{given.volume} on {target.node} restored: {size}", file=context.out)
+    print(f"{args.volume} on {target.node} restored: {size}", file=context.out)
     return ExitCode.CONVERGED
 
 
-async def _move(given: argparse.Namespace, context: Context) -> ExitCode:
+async def _move(args: argparse.Namespace, context: Context) -> ExitCode:
     """Copy the volume, verify it, record the move, and only then remove the old copy."""
     import dataclasses
 
@@ -302,35 +302,35 @@ async def _move(given: argparse.Namespace, context: Context) -> ExitCode:
     from dray.errors import FailedPrecondition
 
     async with connected(context) as client:
-        source, volume = await _find_one_volume(client, context, given, given.volume, is_sure=True)
+        source, volume = await _find_one_volume(client, context, args, args.volume, is_sure=True)
         if not volume.project:
-            raise UsageError(f"{given.volume} belongs to no project: copy it by `dray volume cp`")
+            raise UsageError(f"{args.volume} belongs to no project: copy it by `dray volume cp`")
         if volume.users:
             raise FailedPrecondition(
-                f"{', '.join(volume.users)} uses {given.volume}", hint="stop it first: `dray stop`"
+                f"{', '.join(volume.users)} uses {args.volume}", hint="stop it first: `dray stop`"
             )
-        where = (volume.project, volume.name, given.target)
+        where = (volume.project, volume.name, args.target)
         await client.move_volume(*where, Write(dry_run=True))  # refused before anything is copied
-        on_target = await fetch_inventory(client, [given.target])
+        on_target = await fetch_inventory(client, [args.target])
         if on_target.missing or find_volumes_by_name(volume.name, on_target.nodes):
-            why = (
-                "; ".join(on_target.missing) or f"{given.target} has a volume of this name already"
+            reason = (
+                "; ".join(on_target.missing) or f"{args.target} has a volume of this name already"
             )
-            raise FailedPrecondition(why, hint="see `dray volume ls`")
-        target = dataclasses.replace(source, node=given.target)
+            raise FailedPrecondition(reason, hint="see `dray volume ls`")
+        target = dataclasses.replace(source, node=args.target)
         await copy(client, source, target)
         try:
             await client.move_volume(*where)
         except FailedPrecondition:  # a job has begun; after any other error it may have moved
             await discard(client, target)
             raise
-        print(f"{given.volume} is on {given.target} now", file=context.out, flush=True)
+        print(f"{args.volume} is on {args.target} now", file=context.out, flush=True)
         if problem := await discard(client, source):
             context.warn(f"warning: the old copy stays on {source.node}: {problem}")
     return ExitCode.CONVERGED
 
 
-async def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
+async def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import connected
     from dray.cli.storage.core import volume_display_name
     from dray.cli.views.text import bytes_text
@@ -339,7 +339,7 @@ async def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
 
     async with connected(context) as client:
         copies = await _find_volumes(
-            client, context, given.volumes, given.nodes, with_sizes=True, is_removal=True
+            client, context, args.volumes, args.nodes, with_sizes=True, is_removal=True
         )
         for node, volume in copies:
             if volume.users:
@@ -352,7 +352,7 @@ async def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
             size = "" if volume.size_bytes is None else f", {bytes_text(volume.size_bytes)}"
             stale = " (stale copy)" if volume.is_stale else ""
             print(f"{volume_display_name(volume)} on {node}{size}{stale}", file=context.err)
-        _confirm(given, context, "Remove these volumes with all their data?")
+        _confirm(args, context, "Remove these volumes with all their data?")
         problems = 0
         for node, volume in copies:
             async for result in client.remove_storage(node, StorageRemoval(volumes=(volume.name,))):
@@ -362,7 +362,7 @@ async def _remove(given: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.REFUSED if problems else ExitCode.CONVERGED
 
 
-def _confirm(given: argparse.Namespace, context: Context, question: str) -> None:
+def _confirm(args: argparse.Namespace, context: Context, question: str) -> None:
     """Ask for confirmation before data is lost.
 
     Raises:
@@ -374,7 +374,7 @@ def _confirm(given: argparse.Namespace, context: Context, question: str) -> None
     from dray.cli.console.confirm import is_confirmed
     from dray.errors import FailedPrecondition
 
-    if given.yes:
+    if args.yes:
         return
     if not sys.stdin.isatty():
         raise UsageError("confirmation is needed, and this is not a terminal", hint="add --yes")

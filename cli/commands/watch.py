@@ -23,11 +23,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_compose(parser)
 
 
-def run(given: argparse.Namespace, context: Context) -> int:
+def run(args: argparse.Namespace, context: Context) -> int:
     """Do what `dray up --watch` does, which has more flags."""
     from dray.cli.commands import up
 
     parser = argparse.ArgumentParser()
     up.add_arguments(parser)
     others = vars(parser.parse_args([]))
-    return up.run(argparse.Namespace(**(others | vars(given) | {"watch": True})), context)
+    return up.run(argparse.Namespace(**(others | vars(args) | {"watch": True})), context)

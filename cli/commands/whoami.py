@@ -16,7 +16,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format(parser)
 
 
-def run(_given: argparse.Namespace, context: Context) -> ExitCode:
+def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Query the cluster, since the role may have changed after the login."""
     import re
 

@@ -26,7 +26,7 @@ _STREAMS: Final = (STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")  # pipes have n
 
 
 def load_request(
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     environment: Mapping[str, str],
     folder: str,
     files: FileSystem,
@@ -34,7 +34,7 @@ def load_request(
     """Build the Compose loader's request from the flags and the environment.
 
     Args:
-        given: The flags of `dray.cli.command_line.arguments.add_compose`.
+        args: The flags of `dray.cli.command_line.arguments.add_compose`.
         environment: Variables.
         folder: The working directory, absolute.
         files: Where `.env` and the usual names are looked for.
@@ -42,13 +42,13 @@ def load_request(
     Raises:
         UsageError: No file is named and none is found, or an env file is malformed.
     """
-    directory = given.project_directory and _absolute(folder, given.project_directory)
-    env_files: list[str] = given.env_files or [
+    directory = args.project_directory and _absolute(folder, args.project_directory)
+    env_files: list[str] = args.env_files or [
         path
         for entry in environment.get("COMPOSE_ENV_FILES", "").split(",")
         if (path := entry.strip())
     ]
-    named: list[str] = list(given.files or ())
+    named: list[str] = list(args.files or ())
     if not named:
         base = directory or folder
         environment = _with_env_files(env_files, environment, folder, base, files)
@@ -60,31 +60,31 @@ def load_request(
     if "-" in named or named[0].startswith(_STREAMS):
         named = [STANDARD_INPUT if path == "-" else path for path in named]
         directory = directory or folder
-    profiles = given.profiles or [
+    profiles = args.profiles or [
         name.strip() for name in environment.get("COMPOSE_PROFILES", "").split(",")
     ]
     return LoadRequest(
         files=tuple(_absolute(folder, path) for path in named),
-        project_name=given.project_name or environment.get("COMPOSE_PROJECT_NAME") or None,
+        project_name=args.project_name or environment.get("COMPOSE_PROJECT_NAME") or None,
         project_directory=directory or None,
         profiles=tuple(name for name in profiles if name),
         environment=string_map(environment),
         env_files=tuple(_absolute(folder, path) for path in env_files) if env_files else None,
-        allow_ignored=given.allow_ignored,
+        allow_ignored=args.allow_ignored,
     )
 
 
 def _with_env_files(
     named: list[str],
     environment: Mapping[str, str],
-    folder: str,
+    directory: str,
     base: str,
     files: FileSystem,
 ) -> Mapping[str, str]:
     """Return the environment plus the env files' variables; the environment takes precedence."""
     added: dict[str, str] = {}
     for path in named or [os.path.join(base, ".env")]:
-        absolute_path = _absolute(folder, path)
+        absolute_path = _absolute(directory, path)
         is_file = files.exists(absolute_path) and not files.exists(f"{absolute_path}/.")
         content = files.read(absolute_path, ENV_BYTES_MAX) if is_file else None
         if content is None or len(content) > ENV_BYTES_MAX:
@@ -113,10 +113,10 @@ def _search_upwards(directory: str, exists: Callable[[str], bool]) -> list[str]:
         directory = parent
 
 
-def _first_existing(folder: str, names: tuple[str, ...], exists: Callable[[str], bool]) -> str:
-    paths = (os.path.join(folder, name) for name in names)
+def _first_existing(directory: str, names: tuple[str, ...], exists: Callable[[str], bool]) -> str:
+    paths = (os.path.join(directory, name) for name in names)
     return next((path for path in paths if exists(path)), "")
 
 
-def _absolute(folder: str, path: str) -> str:
-    return os.path.normpath(os.path.join(folder, path))
+def _absolute(directory: str, path: str) -> str:
+    return os.path.normpath(os.path.join(directory, path))

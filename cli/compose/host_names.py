@@ -42,7 +42,7 @@ async def host_warnings(client: Client, services: Iterable[ServiceSpec]) -> list
     resolved = await asyncio.to_thread(_resolve_all, public_hosts) if public_hosts else {}
     infos = [node.info for node in (await client.list_nodes()).nodes] if resolved else []
     machines = {info.advertise_address for info in infos if info is not None}
-    return [(hosts[host], why) for host, why in find_dns_problems(resolved, machines)]
+    return [(hosts[host], reason) for host, reason in find_dns_problems(resolved, machines)]
 
 
 def find_dns_problems(found: Addresses, machines: Collection[str]) -> Iterator[tuple[str, str]]:

@@ -125,12 +125,12 @@ async def _reachable_nodes(client: Client) -> list[str]:
 
     reachable = (NodeCondition.READY, NodeCondition.ISOLATED)
     clock = SystemClock()
-    began_s = clock.monotonic_s()
+    started_s = clock.monotonic_s()
     while True:
         reply = await client.list_nodes()
         nodes = [node.record.name for node in reply.nodes if node.condition in reachable]
         are_all_known = all(node.condition is not NodeCondition.UNKNOWN for node in reply.nodes)
-        waited_s = clock.monotonic_s() - began_s
+        waited_s = clock.monotonic_s() - started_s
         if (nodes and are_all_known) or waited_s >= (
             ALL_NODES_TIMEOUT_S if nodes else FIRST_NODE_TIMEOUT_S
         ):

@@ -26,7 +26,7 @@ __all__ = ["build_images"]
 
 
 def build_images(
-    given: argparse.Namespace, context: Context, loaded: Loaded
+    args: argparse.Namespace, context: Context, loaded: Loaded
 ) -> tuple[Loaded, dict[str, str]]:
     """Build and push what is asked for or missing, and name it by its content.
 
@@ -36,8 +36,8 @@ def build_images(
     Raises:
         FailedPrecondition: A build or push failed, or an image is neither here nor anywhere else.
     """
-    if not given.no_build and not given.dry_run:
-        _build(given, context, loaded)
+    if not args.no_build and not args.dry_run:
+        _build(args, context, loaded)
     names = {service.name for service in loaded.project.services}
     selected = tuple(
         spec for spec in loaded.builds if spec.service in names
@@ -46,13 +46,13 @@ def build_images(
     try:
         local = _inspect_built_images(loaded.builds) if has_docker() else {}
     except FailedPrecondition:
-        if not given.no_build:
+        if not args.no_build:
             raise
         local = {}  # without an engine there are none; the nodes pull what a registry has
-    if not given.dry_run:
+    if not args.dry_run:
         _check_images_exist(loaded, local)
     images = images_to_send(loaded.builds, local)
-    if not given.dry_run:
+    if not args.dry_run:
         for reference, image_id in images.items():
             tag_image(image_id, reference)
     return dataclasses.replace(
@@ -96,12 +96,12 @@ def _deployed_references(context: Context, project: str) -> frozenset[str]:
     return frozenset(service.task.container.image.reference for service in services)
 
 
-def _build(given: argparse.Namespace, context: Context, loaded: Loaded) -> None:
+def _build(args: argparse.Namespace, context: Context, loaded: Loaded) -> None:
     """Build what is asked for or missing, and push what its registry lacks."""
     config = cast("dict[str, Any]", loaded.config)
     images = {spec.service: spec.image for spec in loaded.builds}
-    present = {} if given.build else local_images(images.values())
-    for spec in select_builds(loaded.builds, config["services"], present, is_forced=given.build):
+    present = {} if args.build else local_images(images.values())
+    for spec in select_builds(loaded.builds, config["services"], present, is_forced=args.build):
         platform = config["services"][spec.service].get("platform") or ""
         secrets = config.get("secrets") or {}
         command = build_command(spec, secrets, images, platform)

@@ -95,16 +95,16 @@ class LocalFiles:
     """Recognizes and reads a project's bind mount sources that are local, not per-node, paths."""
 
     def __init__(
-        self, folder: str, read: Callable[[str], Source], sources: Collection[str] = ()
+        self, directory: str, read: Callable[[str], Source], sources: Collection[str] = ()
     ) -> None:
         """Prepare to read the paths of a project directory.
 
         Args:
-            folder: Its absolute path.
+            directory: Its absolute path.
             read: Returns what a path is; called once for each path.
             sources: Sources that were written relative to this host, wherever they are.
         """
-        self.folder = folder.rstrip("/") or "/"
+        self.folder = directory.rstrip("/") or "/"
         self.read = functools.cache(read)
         self._sources = sources
 
@@ -134,9 +134,9 @@ class LocalFiles:
         return f"{name}-{sha256(relative).hexdigest()[:8]}"
 
 
-def _is_hidden(target: str, folder: str, taken: Collection[str]) -> bool:
+def _is_hidden(target: str, directory: str, taken: Collection[str]) -> bool:
     """Return whether something else is mounted over a file of a mounted directory."""
-    inner = (path for path in taken if path.startswith(f"{folder.rstrip('/')}/"))
+    inner = (path for path in taken if path.startswith(f"{directory.rstrip('/')}/"))
     return any(f"{target}/".startswith(f"{path.rstrip('/')}/") for path in inner)
 
 

@@ -26,19 +26,24 @@ __all__ = ["cluster_facts", "resolve_mounts"]
 
 
 def resolve_mounts(
-    context: Context, loaded: Loaded, folder: str, services: frozenset[str], *, is_recreated: bool
+    context: Context,
+    loaded: Loaded,
+    directory: str,
+    services: frozenset[str],
+    *,
+    is_recreated: bool,
 ) -> Loaded:
     """Return the project with copies of this host's files, or with refusals of its mounts.
 
     Args:
         context: The cluster, and where notes go.
         loaded: The whole project.
-        folder: The project directory.
+        directory: The project directory.
         services: The services that are applied.
         is_recreated: All tasks are replaced anyway.
     """
     project = loaded.project
-    files = LocalFiles(folder, read_source, loaded.local_sources)
+    files = LocalFiles(directory, read_source, loaded.local_sources)
     mounts = (mount for service in project.services for mount in service.task.container.mounts)
     if not any(map(files.is_local, mounts)):
         return loaded

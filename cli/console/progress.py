@@ -44,10 +44,10 @@ def progress_display(context: Context, progress: Progress) -> Iterator[Callable[
         file=context.err, no_color=not context.settings.is_color, highlight=False, markup=False
     )
     clock, spinner = SystemClock(), Spinner("dots")
-    began_s, is_over = clock.monotonic_s(), False
+    started_s, is_over = clock.monotonic_s(), False
 
     def draw() -> RenderableType:
-        passed_s = None if is_over else clock.monotonic_s() - began_s
+        passed_s = None if is_over else clock.monotonic_s() - started_s
         size = (console.width, console.height)
         return _render_block(progress.service_progress(), spinner, size, clock.unix_s(), passed_s)
 

@@ -61,7 +61,7 @@ class ChildSupervisor:
     def __init__(
         self,
         logs: Path,
-        say: Callable[[str], None],
+        report: Callable[[str], None],
         rng: random.Random,
         restart: Backoff = RESTART,
     ) -> None:
@@ -69,12 +69,12 @@ class ChildSupervisor:
 
         Args:
             logs: An existing directory for their logs.
-            say: Receives progress and restart messages.
+            report: Receives progress and restart messages.
             rng: The source of the backoff's jitter.
             restart: The delay before a restart.
         """
         self._logs = logs
-        self._report = say
+        self._report = report
         self._rng = rng
         self._restart = restart
         self._running: list[_RunningChild] = []
@@ -89,11 +89,11 @@ class ChildSupervisor:
         Raises:
             FailedPrecondition: It ended, or waits for something that does not come.
         """
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         running = _RunningChild(child, await self._spawn(child))
         self._running.append(running)
         await self._wait_until_ready(running)
-        return time.monotonic() - began_s
+        return time.monotonic() - started_s
 
     async def keep_running(self) -> None:
         """Restart children when they exit; never returns.
@@ -135,15 +135,15 @@ class ChildSupervisor:
     async def _spawn(self, child: Child) -> asyncio.subprocess.Process:
         return await start_process(child.name, child.command, self.log_of(child.name))
 
-    def patience(self, limit_s: float, *others: int) -> IdleTimeout:
+    def create_idle_timeout(self, timeout_s: float, *others: int) -> IdleTimeout:
         """Return an idle timeout that watches the children and any other given process ids."""
         return IdleTimeout(
-            limit_s, lambda: (*(running.process.pid for running in self._running), *others)
+            timeout_s, lambda: (*(running.process.pid for running in self._running), *others)
         )
 
     async def _wait_until_ready(self, running: _RunningChild) -> None:
         child = running.child
-        idle_timeout = self.patience(child.ready_timeout_s)
+        idle_timeout = self.create_idle_timeout(child.ready_timeout_s)
         report_at_s = PROGRESS_INTERVAL_S
         while not await child.is_ready():
             with contextlib.suppress(TimeoutError):

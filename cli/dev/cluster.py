@@ -71,10 +71,10 @@ class DevSettings:
 class DevCluster:
     """etcd, one scheduler and one node of this host: the same programs as in any cluster."""
 
-    def __init__(self, settings: DevSettings, say: Callable[[str], None]) -> None:
-        """Prepare the cluster without starting it; `say` receives progress messages."""
+    def __init__(self, settings: DevSettings, report: Callable[[str], None]) -> None:
+        """Prepare the cluster without starting it; `report` receives progress messages."""
         self._settings = settings
-        self._report = say
+        self._report = report
         self._logs = settings.data / "log"
 
     @contextlib.asynccontextmanager
@@ -140,7 +140,7 @@ class DevCluster:
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
         )
-        idle_timeout = children.patience(INIT_TIMEOUT_S, process.pid)
+        idle_timeout = children.create_idle_timeout(INIT_TIMEOUT_S, process.pid)
         finished = asyncio.create_task(process.communicate())
         while not (await asyncio.wait({finished}, timeout=POLL_INTERVAL_S))[0]:
             if await idle_timeout.is_over():

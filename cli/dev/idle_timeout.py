@@ -45,25 +45,25 @@ class IdleTimeCounter:
 class IdleTimeout:
     """A timeout that advances only while the watched processes are idle."""
 
-    def __init__(self, limit_s: float, process_ids: Callable[[], Iterable[int]]) -> None:
+    def __init__(self, timeout_s: float, process_ids: Callable[[], Iterable[int]]) -> None:
         """Start counting.
 
         Args:
-            limit_s: The idle time allowed.
+            timeout_s: The idle time allowed.
             process_ids: Returns the processes being waited for and those that they depend on.
         """
-        self._timeout_s = limit_s
+        self._timeout_s = timeout_s
         self._process_ids = process_ids
         self.waits = IdleTimeCounter(time.monotonic(), 0.0)
 
     async def is_over(self) -> bool:
         """Return whether the processes have been idle for too long."""
-        worked_s = await asyncio.to_thread(_worked_s, tuple(self._process_ids()))
+        worked_s = await asyncio.to_thread(_busy_time_s, tuple(self._process_ids()))
         self.waits.note(time.monotonic(), worked_s)
         return self.waits.waited_s >= self._timeout_s
 
 
-def _worked_s(process_ids: tuple[int, ...]) -> float:
+def _busy_time_s(process_ids: tuple[int, ...]) -> float:
     """Return the total time that the processes' threads were running or runnable."""
     files = (file for pid in process_ids for file in PROCESSES.glob(f"{pid}/task/*/schedstat"))
     return sum(map(_read_busy_s, files))

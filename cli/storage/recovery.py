@@ -14,20 +14,20 @@ from dray.client import Write
 if TYPE_CHECKING:
     from dray.views import StoredVolume
 
-__all__ = ["chosen_copies", "recover"]
+__all__ = ["recover", "select_copies"]
 
 
 async def recover(
-    given: argparse.Namespace, context: Context, confirm: Callable[[str], None]
+    args: argparse.Namespace, context: Context, confirm: Callable[[str], None]
 ) -> ExitCode:
     """Give up the lost copy of a volume, or choose the current one.
 
     Args:
-        given: The arguments.
+        args: The arguments.
         context: Where the command runs.
         confirm: Asks a question, and raises unless the answer is yes.
     """
-    name, source = given.volume, given.source
+    name, source = args.volume, args.source
     project, _, volume = name.partition("/")
     if not project or not volume:
         raise UsageError(f"{name} is not PROJECT/VOLUME", hint="see `dray volume ls`")
@@ -58,7 +58,7 @@ async def recover(
     return ExitCode.CONVERGED
 
 
-def chosen_copies(
+def select_copies(
     name: str, copies: list[tuple[str, StoredVolume]], *, is_named: bool, is_removal: bool
 ) -> list[tuple[str, StoredVolume]]:
     """Return the copies of a volume that a command means, each with its node.

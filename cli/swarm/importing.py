@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.connector import ContextConnector
 from dray.cli.swarm.core.compose_files import entry_name, stack_files
-from dray.cli.swarm.core.file_checks import find_file_problems, placed_services
+from dray.cli.swarm.core.file_checks import constrained_services, find_file_problems
 from dray.cli.swarm.core.listing import Stack, SwarmSnapshot, group_into_stacks
 from dray.cli.swarm.core.node_mapping import match_nodes
 from dray.cli.swarm.core.plan import (
     Plan,
     StackMigration,
     WrittenStack,
-    ended_services,
+    completed_services,
     plan_migration,
 )
 from dray.cli.swarm.output_directory import (
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
 _PORT_TAKEOVER_WIRE_MINOR: Final = 5  # first `wire_minor` that takes ports over
 
-__all__ = ["SECRETS_PROJECT", "MovedStep", "apply_plan", "chosen_steps", "make_plan"]
+__all__ = ["SECRETS_PROJECT", "MovedStep", "apply_plan", "make_plan", "select_steps"]
 
 SECRETS_PROJECT: Final = "swarm-secrets"
 """The project that holds the secrets copied from the Swarm; stacks declare them external."""
@@ -64,12 +64,12 @@ class MovedStep:
 
 
 async def make_plan(
-    folder: Path, context: Context, engine: Engine, nodes: Sequence[Node]
+    directory: Path, context: Context, engine: Engine, nodes: Sequence[Node]
 ) -> tuple[SwarmSnapshot, Plan]:
     """Read the Swarm, write its files except those that the user changed, and return the plan.
 
     Args:
-        folder: The output directory.
+        directory: The output directory.
         context: Receives warnings about files that differ from the Swarm's state.
         engine: The engine of a Swarm manager.
         nodes: The nodes of dray's cluster.
@@ -78,11 +78,13 @@ async def make_plan(
         DrayError: The Swarm cannot be read, or the files cannot be written.
     """
     listing = await read_swarm(engine)
-    return listing, await asyncio.to_thread(_write_files_and_plan, folder, context, listing, nodes)
+    return listing, await asyncio.to_thread(
+        _write_files_and_plan, directory, context, listing, nodes
+    )
 
 
 def _write_files_and_plan(
-    folder: Path, context: Context, listing: SwarmSnapshot, nodes: Sequence[Node]
+    directory: Path, context: Context, listing: SwarmSnapshot, nodes: Sequence[Node]
 ) -> Plan:
     known = match_nodes(listing.nodes, nodes)
     all_stacks = group_into_stacks(listing.services)
@@ -90,24 +92,24 @@ def _write_files_and_plan(
     dray_only_nodes = sorted(
         {machine.record.name for machine in nodes} - {machine.name for machine in known}
     )
-    digests = read_digests(folder)
+    digests = read_digests(directory)
     written = {}
     for stack in all_stacks:
-        file = folder / stack.project / COMPOSE_NAME
-        ended = ended_services(stack, listing)
+        file = directory / stack.project / COMPOSE_NAME
+        ended = completed_services(stack, listing)
         try:
             files = stack_files(stack, listing, known, ended, dray_only_nodes)
         except (InvalidRequest, NotFound) as error:
-            if not is_changed(folder, stack.project, digests):  # no hand-written file
+            if not is_changed(directory, stack.project, digests):  # no hand-written file
                 written[stack.project] = WrittenStack(str(file), problems=(error.message,))
                 continue
             context.warn(f"{file} stays as it is: {error.message}")
         else:
-            for path in write_stack(folder, stack.project, files, digests):
+            for path in write_stack(directory, stack.project, files, digests):
                 context.warn(f"{path} is kept: it differs from what the Swarm has now")
         written[stack.project] = _read_back(file, stack, ended, environment)
     plan = plan_migration(listing, all_stacks, known, written)
-    write_plan(folder, plan, digests)
+    write_plan(directory, plan, digests)
     return plan
 
 
@@ -121,10 +123,10 @@ def _read_back(
     if isinstance(loaded, Rejected):
         return WrittenStack(str(file), problems=problems)
     secrets = tuple(sorted(secret.name for secret in loaded.project.secrets if secret.external))
-    return WrittenStack(str(file), secrets, problems, placed_services(loaded.project))
+    return WrittenStack(str(file), secrets, problems, constrained_services(loaded.project))
 
 
-def chosen_steps(plan: Plan, names: Collection[str]) -> tuple[tuple[StackMigration, ...], ...]:
+def select_steps(plan: Plan, names: Collection[str]) -> tuple[tuple[StackMigration, ...], ...]:
     """Return the steps of the named stacks; none named: all steps.
 
     Raises:

@@ -98,13 +98,13 @@ class Migrator:
                 _with_port_takeover(projects, PublishMode.HOST), paused, credentials
             )
             if paused:
-                began_s = self._clock.monotonic_s()
+                started_s = self._clock.monotonic_s()
                 await self._swarm.stop(paused.values())
                 started = _with_port_takeover(projects, PublishMode.HOST)
                 ran_s = await self._apply_and_wait(
                     started, credentials, _with_replicas(step, paused)
                 )
-                pause_s = max(0.0, ran_s - began_s)  # nothing may have had to run
+                pause_s = max(0.0, ran_s - started_s)  # nothing may have had to run
             await self._apply_and_wait(_with_port_takeover(projects, *PublishMode), credentials)
             await self._wait_until_published(projects)
             for stack in step:
@@ -252,13 +252,13 @@ class Migrator:
                 with progress_display(self._context, progress) as show:
                     outcome = await wait_for_outcome(self._client, project, progress, note)
         except TimeoutError:
-            why = "; ".join(progress.problems())
+            reason = "; ".join(progress.problems())
             raise DeadlineExceeded(
-                f"{project} is still not running after {self._timeout_s:g} s: {why}"
+                f"{project} is still not running after {self._timeout_s:g} s: {reason}"
             ) from None
         if outcome is not Outcome.CONVERGED:
-            why = "; ".join((*progress.failures(), *progress.problems()))
-            raise FailedPrecondition(f"{project} is not running: {why}")
+            reason = "; ".join((*progress.failures(), *progress.problems()))
+            raise FailedPrecondition(f"{project} is not running: {reason}")
         return ran_s
 
     async def _wait_until_published(self, projects: Iterable[ProjectSpec]) -> None:
@@ -298,9 +298,9 @@ class Migrator:
                     await self._remove_from_dray(stack)
         except (TimeoutError, DrayError) as error:
             names = ", ".join("/".join(key) for key in paused)
-            why = f" ({error.message})" if isinstance(error, DrayError) else ""
+            reason = f" ({error.message})" if isinstance(error, DrayError) else ""
             raise DeadlineExceeded(
-                f"what dray has started does not stop{why}: {names or 'it'} must not run twice",
+                f"what dray has started does not stop{reason}: {names or 'it'} must not run twice",
                 hint="see `dray ps`; then run the command again",
             ) from error
         await self._swarm.start_again(paused.values())

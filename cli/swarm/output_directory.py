@@ -34,15 +34,15 @@ _PROJECT_NAME_VARIABLE: Final = "COMPOSE_PROJECT_NAME"
 _DIRECTORY_MODE: Final = 0o700  # variables often hold passwords
 
 
-def read_digests(folder: Path) -> dict[str, str]:
+def read_digests(directory: Path) -> dict[str, str]:
     """Return the digests of the generated files; files written by the user have none."""
-    digests = _read_plan(folder).get(_DIGESTS_KEY)
+    digests = _read_plan(directory).get(_DIGESTS_KEY)
     return dict(digests) if isinstance(digests, dict) else {}
 
 
-def _read_plan(folder: Path) -> dict[str, Any]:
+def _read_plan(directory: Path) -> dict[str, Any]:
     try:
-        plan = json.loads((folder / _PLAN_NAME).read_bytes())
+        plan = json.loads((directory / _PLAN_NAME).read_bytes())
     except (OSError, ValueError):  # then all files count as changed, and stay
         return {}
     return plan if isinstance(plan, dict) else {}
@@ -52,21 +52,21 @@ def _digest(content: bytes) -> str:
     return hashlib.sha256(content).hexdigest()
 
 
-def is_changed(folder: Path, project: str, digests: Mapping[str, str]) -> bool:
+def is_changed(directory: Path, project: str, digests: Mapping[str, str]) -> bool:
     """Return whether the user has written or edited a stack's Compose file."""
-    path = folder / project / COMPOSE_NAME
+    path = directory / project / COMPOSE_NAME
     if not path.is_file():
         return False
     return digests.get(f"{project}/{COMPOSE_NAME}") != _digest(path.read_bytes())
 
 
 def write_stack(
-    folder: Path, project: str, files: StackFiles, digests: dict[str, str]
+    directory: Path, project: str, files: StackFiles, digests: dict[str, str]
 ) -> tuple[str, ...]:
     """Write a stack's files into its own directory, keeping those that the user has changed.
 
     Args:
-        folder: The directory of all stacks.
+        directory: The directory of all stacks.
         project: The stack's project.
         files: The files generated from the Swarm's current state.
         digests: The digests of the files as last generated; updated in place.
@@ -77,7 +77,7 @@ def write_stack(
     Raises:
         DrayError: The files cannot be written.
     """
-    stack_directory = folder / project
+    stack_directory = directory / project
     contents = {COMPOSE_NAME: yaml_text(files.compose).encode(), **files.configs}
     kept = []
     for name, content in contents.items():
@@ -105,18 +105,18 @@ def load_stack(file: Path, environment: Mapping[str, str]) -> Loaded | Rejected:
     return load(request, DiskFiles())
 
 
-def write_plan(folder: Path, plan: Plan, digests: Mapping[str, str]) -> None:
+def write_plan(directory: Path, plan: Plan, digests: Mapping[str, str]) -> None:
     """Write the plan beside the stacks, with the digests of their files.
 
     Raises:
         DrayError: The disk refuses.
     """
     try:
-        folder.mkdir(mode=_DIRECTORY_MODE, parents=True, exist_ok=True)
+        directory.mkdir(mode=_DIRECTORY_MODE, parents=True, exist_ok=True)
     except OSError as error:
-        raise FailedPrecondition(f"cannot write {folder}: {error.strerror}") from error
+        raise FailedPrecondition(f"cannot write {directory}: {error.strerror}") from error
     values: Any = plan.plain()
-    _write_plan(folder, values | {_DIGESTS_KEY: dict(digests)})
+    _write_plan(directory, values | {_DIGESTS_KEY: dict(digests)})
 
 
 def freeze_stack_files(file: Path) -> None:
@@ -138,5 +138,5 @@ def freeze_stack_files(file: Path) -> None:
         _write_plan(directory, plan | {_DIGESTS_KEY: digests})
 
 
-def _write_plan(folder: Path, plan: Mapping[str, Any]) -> None:
-    write_file(folder / _PLAN_NAME, f"{json.dumps(plan, indent=2)}\n".encode())
+def _write_plan(directory: Path, plan: Mapping[str, Any]) -> None:
+    write_file(directory / _PLAN_NAME, f"{json.dumps(plan, indent=2)}\n".encode())

@@ -33,7 +33,7 @@ async def follow_cluster(
     clock = SystemClock()
 
     def lose(error: DrayError) -> None:
-        cluster.lose(error.message, clock.unix_s())
+        cluster.mark_disconnected(error.message, clock.unix_s())
 
     kinds = [WatchKind.PROJECT, WatchKind.SERVICE, WatchKind.TASK, WatchKind.NODE]
     async for reply in client.watch(

@@ -47,7 +47,7 @@ def _quota_limits(quota: Quota | None) -> list[str]:
     return [text(amount) for amount, text in texts if amount is not None]
 
 
-def _plain_quota(quota: Quota | None) -> dict[str, int | None] | None:
+def _quota_to_json(quota: Quota | None) -> dict[str, int | None] | None:
     """Return a quota as JSON values; None: there is none."""
     return None if quota is None else dataclasses.asdict(quota)
 
@@ -121,7 +121,7 @@ class UsersView:
                 "name": user.name,
                 "role": enum_name(user.role),
                 "projects": list(user.projects),
-                "quota": _plain_quota(user.quota),
+                "quota": _quota_to_json(user.quota),
                 "created": format_timestamp(user.created_unix_s),
             }
             for user in self.users
@@ -156,7 +156,7 @@ class WhoamiView:
             "user": self.user.name,
             "role": enum_name(self.user.role),
             "projects": list(self.user.projects),
-            "quota": _plain_quota(self.user.quota),
+            "quota": _quota_to_json(self.user.quota),
             "cluster": self.cluster_id,
             "context": self.context,
             "certificate_ends": format_timestamp(self.ends_unix_s),

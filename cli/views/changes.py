@@ -21,7 +21,7 @@ __all__ = [
     "brief_lines",
     "change_lines",
     "pending_lines",
-    "plain_pending",
+    "pending_to_json",
     "update_lines",
 ]
 
@@ -90,7 +90,7 @@ def pending_lines(pending: Sequence[PendingExplanation]) -> list[str]:
     return lines
 
 
-def plain_pending(pending: Sequence[PendingExplanation]) -> list[dict[str, object]]:
+def pending_to_json(pending: Sequence[PendingExplanation]) -> list[dict[str, object]]:
     """Return the same as JSON values, one object per group of slots."""
     return [
         {
@@ -109,7 +109,7 @@ def plain_pending(pending: Sequence[PendingExplanation]) -> list[dict[str, objec
     ]
 
 
-def _plain_changes(changes: Sequence[SpecChange]) -> list[dict[str, object]]:
+def _changes_to_json(changes: Sequence[SpecChange]) -> list[dict[str, object]]:
     return [
         {
             "path": change.path,
@@ -154,7 +154,7 @@ class ChangesView:
                     "change": enum_name(change.kind),
                     "revision": change.revision,
                     "old_revision": change.old_revision,
-                    "changes": _plain_changes(change.changes),
+                    "changes": _changes_to_json(change.changes),
                 }
                 for change in self.changes
             ],
@@ -200,7 +200,7 @@ class PlanView:
                 }
                 for action in self.actions
             ],
-            "unplaced": plain_pending(self.unplaced),
+            "unplaced": pending_to_json(self.unplaced),
         }
 
 
@@ -232,5 +232,5 @@ class DiffView:
         return {
             "from_revision": self.from_revision,
             "to_revision": self.to_revision,
-            "changes": _plain_changes(self.changes),
+            "changes": _changes_to_json(self.changes),
         }

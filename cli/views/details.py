@@ -5,18 +5,18 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dray.cli.views.changes import pending_lines, plain_pending
-from dray.cli.views.jobs import job_lines, plain_job
-from dray.cli.views.scaling import plain_scaling, scaling_lines
+from dray.cli.views.changes import pending_lines, pending_to_json
+from dray.cli.views.jobs import job_lines, job_to_json
+from dray.cli.views.scaling import scaling_lines, scaling_to_json
 from dray.cli.views.tables import Table
 from dray.cli.views.text import (
     bytes_text,
     enum_name,
     format_age,
     format_timestamp,
-    plain_rollout,
     ports_text,
     requests_text,
+    rollout_to_json,
     slots_text,
 )
 
@@ -220,10 +220,10 @@ class ExplainView:
             "restarts": sum(count.restarts for count in slots),
             "crash_looping": sum(count.crash_looping for count in slots),
             "problems": list(service.problems) if service else [],
-            "scaling": plain_scaling(self.reply.scaling),
-            "rollout": plain_rollout(service.rollout) if service else None,
-            "pending": plain_pending(self.reply.pending),
-            "job": None if self.reply.job is None else plain_job(self.reply.job),
+            "scaling": scaling_to_json(self.reply.scaling),
+            "rollout": rollout_to_json(service.rollout) if service else None,
+            "pending": pending_to_json(self.reply.pending),
+            "job": None if self.reply.job is None else job_to_json(self.reply.job),
             "restarting": [
                 {
                     "slot": restart.slot.slot,

@@ -13,7 +13,7 @@ from dray.model import ONLY_BY_HAND
 if TYPE_CHECKING:
     from dray.views import Job, Run
 
-__all__ = ["JobsView", "job_lines", "plain_job"]
+__all__ = ["JobsView", "job_lines", "job_to_json"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,10 +62,10 @@ class JobsView:
 
     def plain(self) -> object:
         """Return one object per job, with its runs."""
-        return [plain_job(job) for job in self.jobs]
+        return [job_to_json(job) for job in self.jobs]
 
 
-def plain_job(job: Job) -> dict[str, object]:
+def job_to_json(job: Job) -> dict[str, object]:
     """Return a job as JSON values."""
     return {
         "project": job.project,
@@ -76,7 +76,7 @@ def plain_job(job: Job) -> dict[str, object]:
         "waiting": format_timestamp(job.waits_unix_s),
         "skipped": format_timestamp(job.skipped_unix_s),
         "skipped_reason": job.skipped_reason,
-        "runs": [_plain(run) for run in job.runs],
+        "runs": [_run_to_json(run) for run in job.runs],
     }
 
 
@@ -112,7 +112,7 @@ def _schedule(job: Job) -> str:
     return f"{job.schedule} {job.timezone}".rstrip()
 
 
-def _plain(run: Run) -> dict[str, object]:
+def _run_to_json(run: Run) -> dict[str, object]:
     return {
         "run": run.number,
         "due": format_timestamp(run.due_unix_s),

@@ -10,13 +10,13 @@ from dray.cli.views.tables import Table
 from dray.cli.views.taints import plain_taints
 from dray.cli.views.tasks import revision_of
 from dray.cli.views.text import (
+    capacity_to_json,
     enum_name,
     format_age,
     format_timestamp,
-    plain_capacity,
-    plain_ports,
     pluralize,
     ports_text,
+    ports_to_json,
     reserved_texts,
     slots_text,
 )
@@ -86,7 +86,7 @@ class ProjectsView:
                 "created": format_timestamp(project.created_unix_s),
                 "updated": format_timestamp(project.updated_unix_s),
                 "revision": project.revision,
-                "ports": plain_ports(project.ports),
+                "ports": ports_to_json(project.ports),
                 "restarts": sum(count.restarts for count in project.slots),
                 "crash_looping": sum(count.crash_looping for count in project.slots),
             }
@@ -147,8 +147,8 @@ class NodesView:
             "faults": [enum_name(fault.kind) for fault in node.faults],
             "availability": enum_name(node.record.availability),
             "labels": dict(node.record.labels),
-            "capacity": plain_capacity(info.capacity if info else None),
-            "reserved": plain_capacity(node.reserved),
+            "capacity": capacity_to_json(info.capacity if info else None),
+            "reserved": capacity_to_json(node.reserved),
             "used": used,
             "version": info.version if info else "",
             "role": _role(node),

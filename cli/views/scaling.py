@@ -10,7 +10,7 @@ from dray.cli.views.text import pluralize
 if TYPE_CHECKING:
     from dray.views import ScalingWish, ServiceScaling
 
-__all__ = ["plain_scaling", "scaling_lines"]
+__all__ = ["scaling_lines", "scaling_to_json"]
 
 
 def scaling_lines(scaling: ServiceScaling | None, desired: int) -> list[str]:
@@ -41,6 +41,6 @@ def _recommendation_line(advice: ScalingWish) -> str:
     return f"{advice.target}: {numbers}: asks for {pluralize(advice.replicas, 'replica')}"
 
 
-def plain_scaling(scaling: ServiceScaling | None) -> object:
+def scaling_to_json(scaling: ServiceScaling | None) -> object:
     """Return an object; None: the service is not scaled automatically."""
     return None if scaling is None else asdict(scaling)

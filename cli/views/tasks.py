@@ -11,8 +11,8 @@ from dray.cli.views.text import (
     enum_name,
     format_age,
     format_timestamp,
-    plain_ports,
     ports_text,
+    ports_to_json,
     task_state,
 )
 from dray.crash_loops import restart_count
@@ -79,7 +79,7 @@ class TasksView:
             "attempt": observed.attempt if observed else None,
             "reason": task.reason,
             "revision": revision_of(task),
-            "ports": plain_ports(task.ports),
+            "ports": ports_to_json(task.ports),
             "traffic_percent": task.traffic_percent,
             "restarts": restarts_of(task),
             "is_crash_looping": task.is_crash_looping,

@@ -15,17 +15,17 @@ if TYPE_CHECKING:
 __all__ = [
     "CRASH_LOOP",
     "bytes_text",
+    "capacity_to_json",
     "cpus",
     "enum_name",
     "format_age",
     "format_timestamp",
-    "plain_capacity",
-    "plain_ports",
-    "plain_rollout",
     "pluralize",
     "ports_text",
+    "ports_to_json",
     "requests_text",
     "reserved_texts",
+    "rollout_to_json",
     "slots_text",
     "task_state",
 ]
@@ -108,7 +108,7 @@ def requests_text(rollout: Rollout) -> str:
     )
 
 
-def plain_rollout(rollout: Rollout | None) -> dict[str, object] | None:
+def rollout_to_json(rollout: Rollout | None) -> dict[str, object] | None:
     """Return an update as JSON values; None: there was none."""
     if rollout is None:
         return None
@@ -134,7 +134,7 @@ def plain_rollout(rollout: Rollout | None) -> dict[str, object] | None:
     }
 
 
-def plain_capacity(capacity: NodeCapacity | None) -> dict[str, object] | None:
+def capacity_to_json(capacity: NodeCapacity | None) -> dict[str, object] | None:
     """Return amounts as JSON values; None: unknown."""
     if capacity is None:
         return None
@@ -189,7 +189,7 @@ def _range(first: int, last: int) -> str:
     return str(first) if first == last else f"{first}-{last}"
 
 
-def plain_ports(ports: Iterable[PublishedPort]) -> list[dict[str, object]]:
+def ports_to_json(ports: Iterable[PublishedPort]) -> list[dict[str, object]]:
     """Return published ports as JSON values."""
     return [
         {

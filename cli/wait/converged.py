@@ -28,7 +28,7 @@ __all__ = ["finish", "wait_for", "wait_for_outcome"]
 async def finish(
     client: Client,
     context: Context,
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     project: str,
     view: ChangesView,
     *,
@@ -39,7 +39,7 @@ async def finish(
     Args:
         client: The cluster.
         context: Where to write.
-        given: The flags of `dray.cli.command_line.arguments.add_wait_flags`.
+        args: The flags of `dray.cli.command_line.arguments.add_wait_flags`.
         project: The project whose services are waited for.
         view: The changes.
         is_promotion: The write promoted a canary update.
@@ -49,7 +49,7 @@ async def finish(
         context.show(view)
     else:
         # On a terminal a block follows with every service.
-        is_shown = context.out.isatty() and context.err.isatty() and not given.detach
+        is_shown = context.out.isatty() and context.err.isatty() and not args.detach
         lines = brief_lines if is_shown else change_lines
         context.out.writelines(f"{line}\n" for line in lines(project, view.changes))
         context.out.flush()
@@ -58,14 +58,14 @@ async def finish(
         for change in view.changes
         if change.kind not in (ChangeKind.REMOVED, ChangeKind.KEPT)
     }
-    if given.detach or not wanted:
+    if args.detach or not wanted:
         return ExitCode.CONVERGED
     progress = Progress(wanted, is_promotion=is_promotion)
-    return await wait_for(client, context, project, progress, given.timeout)
+    return await wait_for(client, context, project, progress, args.timeout)
 
 
 async def wait_for(
-    client: Client, context: Context, project: str, progress: Progress, limit_s: float
+    client: Client, context: Context, project: str, progress: Progress, timeout_s: float
 ) -> ExitCode:
     """Show the progress of services until they converge, fail or time out."""
     from dray.cli.console.progress import progress_display
@@ -74,13 +74,13 @@ async def wait_for(
     outcome = Outcome.PENDING
     try:
         with contextlib.suppress(TimeoutError):
-            began_s = asyncio.get_running_loop().time()
-            async with asyncio.timeout(limit_s) as limit:
+            started_s = asyncio.get_running_loop().time()
+            async with asyncio.timeout(timeout_s) as limit:
                 with progress_display(context, progress) as show:
 
                     def on_progress(lines: list[str]) -> None:
                         show(lines)
-                        limit.reschedule(began_s + limit_s + progress.pauses_s())
+                        limit.reschedule(started_s + timeout_s + progress.pauses_s())
 
                     outcome = await wait_for_outcome(client, project, progress, on_progress)
         if outcome is Outcome.CONVERGED:
@@ -99,7 +99,7 @@ async def wait_for(
             f"stopped waiting; the cluster continues: `dray ps -p {project}` shows the progress"
         )
         raise
-    status, text, next_commands = _describe_failure(outcome, f"{project}/{blocked[0]}", limit_s)
+    status, text, next_commands = _describe_failure(outcome, f"{project}/{blocked[0]}", timeout_s)
     context.warn(text)
     width = max(map(len, next_commands))
     for command, when in next_commands.items():
@@ -122,14 +122,14 @@ async def wait_for_outcome(
 
 
 def _describe_failure(
-    outcome: Outcome, service: str, limit_s: float
+    outcome: Outcome, service: str, timeout_s: float
 ) -> tuple[ExitCode, str, Mapping[str, str]]:
     """Return the exit status, a message and next commands for an outcome other than success.
 
     Args:
         outcome: The outcome.
         service: The first service that did not converge, `PROJECT/SERVICE`.
-        limit_s: The timeout.
+        timeout_s: The timeout.
 
     Returns:
         The status, a sentence, and commands with what each is for.
@@ -156,7 +156,7 @@ def _describe_failure(
             text = f"the update of {service} has stopped after failures"
             return ExitCode.REFUSED, text, {**retry, f"dray revert {service}": "goes back"}
         case _:
-            text = f"not done after {limit_s:g} s; the cluster keeps trying"
+            text = f"not done after {timeout_s:g} s; the cluster keeps trying"
             next_commands = {
                 f"dray explain {service}": "says what is missing",
                 f"dray logs {service}": "shows its output",

@@ -21,21 +21,21 @@ __all__ = ["finish"]
 POLL_INTERVAL_S: Final = 0.5
 
 
-async def finish(client: Client, context: Context, run_id: RequestId, limit_s: float) -> ExitCode:
+async def finish(client: Client, context: Context, run_id: RequestId, timeout_s: float) -> ExitCode:
     """Show a rebalancing run's progress until it ends, then its result.
 
     Args:
         client: The cluster.
         context: Where to write.
         run_id: The run.
-        limit_s: The timeout.
+        timeout_s: The timeout.
     """
     try:
-        async with asyncio.timeout(limit_s):
+        async with asyncio.timeout(timeout_s):
             with StatusLine(context.err) as line:
                 run = await _wait_for_run(client, run_id, line)
     except TimeoutError:
-        context.warn(f"not done after {limit_s:g} s; the cluster continues")
+        context.warn(f"not done after {timeout_s:g} s; the cluster continues")
         return ExitCode.TIMED_OUT
     except asyncio.CancelledError:
         context.warn("the cluster continues; `dray rebalance --stop` stops it")

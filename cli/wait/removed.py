@@ -62,14 +62,14 @@ async def _is_being_removed(client: Client, project: str) -> bool:
 
 
 async def wait_until_project_gone(
-    client: Client, project: str, say: Callable[[str], None] = lambda _: None
+    client: Client, project: str, report: Callable[[str], None] = lambda _: None
 ) -> None:
     """Watch a project until it no longer exists.
 
     Args:
         client: The cluster.
         project: The project.
-        say: Receives progress messages.
+        report: Receives progress messages.
     """
     from dray.cli.views.text import pluralize
     from dray.views import WatchKind
@@ -85,13 +85,13 @@ async def wait_until_project_gone(
                 exists = True
                 left = sum(slot.count for slot in change.project.slots)
                 what = f"{pluralize(left, 'container')} still stopping" if left else "cleaning up"
-                say(f"project {project}: {what}")
+                report(f"project {project}: {what}")
         if reply.is_complete and not exists:
             return
 
 
 async def wait_until_tasks_gone(
-    client: Client, project: str, services: list[str], say: Callable[[str], None]
+    client: Client, project: str, services: list[str], report: Callable[[str], None]
 ) -> None:
     """Wait until no task of removed services is left; see `wait_until_project_gone`."""
     from dray.cli.views.text import pluralize
@@ -102,5 +102,5 @@ async def wait_until_tasks_gone(
         left = sum(task.slot.service in services for task in tasks if task.task_id is not None)
         if not left:
             return
-        say(f"{', '.join(services)}: {pluralize(left, 'container')} still stopping")
+        report(f"{', '.join(services)}: {pluralize(left, 'container')} still stopping")
         await SystemClock().sleep(_POLL_INTERVAL_S)

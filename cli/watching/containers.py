@@ -34,10 +34,10 @@ class ContainerSync:
     A new container, after a crash or a move, gets all of them.
     """
 
-    def __init__(self, project: str, say: Callable[[str], None]) -> None:
-        """Start without changes; `say` receives progress messages."""
+    def __init__(self, project: str, report: Callable[[str], None]) -> None:
+        """Start without changes; `report` receives progress messages."""
         self._project = project
-        self._say = say
+        self._say = report
         self._accumulated: dict[str, WatchActions] = {}
         self._synced: set[tuple[TaskId, int]] = set()  # up to date
         self._failed: set[tuple[TaskId, int]] = set()  # their failure was reported

@@ -28,7 +28,7 @@ Deploy = Callable[[argparse.Namespace, "Context"], int]
 
 
 def watch(
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     context: Context,
     project: str,
     rules: tuple[WatchRule, ...],
@@ -37,7 +37,7 @@ def watch(
     """Keep services in sync with their local files.
 
     Args:
-        given: The command line of `dray up`, for what is deployed again.
+        args: The command line of `dray up`, for what is deployed again.
         context: Where to write.
         project: Name of the project.
         rules: What to watch, and what for.
@@ -67,7 +67,7 @@ def watch(
     initial_rules = [rule for rule in rules if rule.is_first]
     say(f"watching the files of {shown}; Ctrl-C stops watching, and the services keep running")
     _apply_actions(
-        given, context, deploy, containers, plan_actions(initial_files, initial_rules), say
+        args, context, deploy, containers, plan_actions(initial_files, initial_rules), say
     )
     paths = sorted({rule.path for rule in rules if os.path.exists(rule.path)})
     for changes in watchfiles.watch(
@@ -80,7 +80,7 @@ def watch(
     ):
         paths_present = {path: True for _, changed in changes for path in _walk_files(changed)}
         paths_present |= {path: False for _, path in changes if not os.path.lexists(path)}
-        _apply_actions(given, context, deploy, containers, plan_actions(paths_present, rules), say)
+        _apply_actions(args, context, deploy, containers, plan_actions(paths_present, rules), say)
     return ExitCode.CONVERGED
 
 
@@ -96,12 +96,12 @@ def _walk_files(path: str) -> Iterator[str]:
 
 
 def _apply_actions(
-    given: argparse.Namespace,
+    args: argparse.Namespace,
     context: Context,
     deploy: Deploy,
     containers: ContainerSync,
     works: Mapping[str, WatchActions],
-    say: Callable[[str], None],
+    report: Callable[[str], None],
 ) -> None:
     """Run the actions; a failure is printed and does not stop the watch."""
     copied = {
@@ -113,12 +113,12 @@ def _apply_actions(
     for service, work in works.items():
         if not (work.is_built or work.is_deployed or work.is_restarted):
             continue
-        flags = argparse.Namespace(**vars(given))
+        flags = argparse.Namespace(**vars(args))
         flags.services, flags.no_deps, flags.remove_orphans = [service], True, False
-        flags.scales = [scale for scale in given.scales if scale[0] == service]
+        flags.scales = [scale for scale in args.scales if scale[0] == service]
         flags.build, flags.no_build = work.is_built, not work.is_built
         flags.force_recreate = work.is_restarted
-        say(f"{service}: {'building it again' if work.is_built else 'restarting it'}")
+        report(f"{service}: {'building it again' if work.is_built else 'restarting it'}")
         try:
             if deploy(flags, context) == ExitCode.CONVERGED and work.is_built:
                 containers.forget(service)

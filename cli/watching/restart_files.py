@@ -23,14 +23,14 @@ __all__ = ["with_sync_restart_files"]
 
 
 def with_sync_restart_files(
-    project: ProjectSpec, rules: Sequence[WatchRule], folder: str
+    project: ProjectSpec, rules: Sequence[WatchRule], directory: str
 ) -> ProjectSpec:
     """Return the project with these files among the configs and secrets of their services.
 
     Args:
         project: The project.
         rules: All rules; those of other actions say nothing.
-        folder: The project's directory on this host.
+        directory: The project's directory on this host.
 
     Raises:
         FailedPrecondition: They are too many, or outside of the directory.
@@ -38,7 +38,7 @@ def with_sync_restart_files(
     restart_rules = [rule for rule in rules if rule.action == "sync+restart"]
     if not restart_rules:
         return project
-    files = LocalFiles(folder, read_source)
+    files = LocalFiles(directory, read_source)
 
     def bare(service: ServiceSpec) -> ServiceSpec:
         taken = {mount.target for mount in service.task.container.mounts}

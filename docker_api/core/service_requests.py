@@ -25,7 +25,7 @@ from dray.model import (
     string_map,
 )
 
-__all__ = ["ServiceRequest", "changed_service", "new_service"]
+__all__ = ["ServiceRequest", "apply_service_changes", "new_service"]
 
 _PATH: Final = "/request.yaml"
 _PROBLEMS_MAX: Final = 5
@@ -157,7 +157,7 @@ def _platforms(placement: Json) -> tuple[str, ...]:
     )
 
 
-def changed_service(
+def apply_service_changes(
     current: ServiceSpec, spec: Json, names: ProjectNames, known: KnownNames
 ) -> ServiceRequest:
     """Return the current service with the changes between its API form and the requested spec.
@@ -169,19 +169,19 @@ def changed_service(
     """
     wanted = new_service(current.name, spec, names, known)
     reported = new_service(current.name, service_spec(current, names), names, known)
-    service = _merged(current, reported.service, wanted.service)
+    service = _merge_changes(current, reported.service, wanted.service)
     project = dataclasses.replace(wanted.project, services=(service,))
     return dataclasses.replace(wanted, project=project)
 
 
-def _merged(current: _T, reported: Any, wanted: Any) -> _T:
+def _merge_changes(current: _T, reported: Any, wanted: Any) -> _T:
     """Return `current`, changed where the requested value differs from the reported one."""
     if reported == wanted:
         return current
     kinds = {type(current), type(reported), type(wanted)}
     if len(kinds) == 1 and dataclasses.is_dataclass(current):
         changes = {
-            field.name: _merged(
+            field.name: _merge_changes(
                 getattr(current, field.name),
                 getattr(reported, field.name),
                 getattr(wanted, field.name),
@@ -201,7 +201,7 @@ def _merged(current: _T, reported: Any, wanted: Any) -> _T:
                 for entry in (
                     group_by_entry[new]
                     if new in group_by_entry
-                    else [_merged(old, before[at], new) for old in groups[at]]
+                    else [_merge_changes(old, before[at], new) for old in groups[at]]
                     if is_as_long and before[at] not in after
                     else [new]
                 )

@@ -90,7 +90,7 @@ class Token:
         encoded = base64.b32encode(body + _checksum(body)).decode().rstrip("=")
         return _PREFIX + encoded
 
-    def own_authority(self, now_unix_s: float) -> Authority:
+    def derive_ca(self, now_unix_s: float) -> Authority:
         """Derive the per-token CA, whose certificate the cluster stores."""
         digest = hashlib.sha512(b"dray token" + self.secret).digest()
         number = int.from_bytes(digest, "big") % (_CURVE_ORDER - 1) + 1
@@ -98,7 +98,7 @@ class Token:
 
     def tls(self, now_unix_s: float) -> Tls:
         """Return the client certificate and trust anchor for joining with this token."""
-        token_ca, key = self.own_authority(now_unix_s), new_key()
+        token_ca, key = self.derive_ca(now_unix_s), new_key()
         identity = Identity(IdentityKind.TOKEN, token_id_of(token_ca.key.public_key()))
         begins_s = now_unix_s - _CLOCK_SKEW_MAX_S
         certificate = token_ca.certify(

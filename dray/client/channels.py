@@ -109,7 +109,7 @@ class Channels:
         """
         said: DrayError | None = None
         attempt_s, duration_s = self._limits.attempt_s, self._limits.call_s
-        began_s = self._clock.monotonic_s()
+        started_s = self._clock.monotonic_s()
         tried: set[int] = set()
 
         async def attempt(left_s: float) -> A:
@@ -124,7 +124,7 @@ class Channels:
                         raise said from error  # no time was left for a full attempt
                 else:
                     said = error
-                if self._is_unreachable(began_s, tried):
+                if self._is_unreachable(started_s, tried):
                     error.retryable = False
                 is_lost = is_write and error.code is ErrorCode.DATA_LOSS
                 raise (_as_retryable(error) if is_lost else error) from error.__cause__
@@ -140,9 +140,9 @@ class Channels:
         except (Unavailable, DeadlineExceeded) as error:
             raise self._final_error(error) from error
 
-    def _is_unreachable(self, began_s: float, tried: Set[int]) -> bool:
+    def _is_unreachable(self, started_s: float, tried: Set[int]) -> bool:
         """Return whether every scheduler was tried and none has ever responded."""
-        is_late = self._clock.monotonic_s() - began_s >= self._limits.unreachable_s
+        is_late = self._clock.monotonic_s() - started_s >= self._limits.unreachable_s
         return is_late and not self._has_answered and len(tried) == len(self._channels)
 
     async def _attempt(

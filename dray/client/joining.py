@@ -118,9 +118,9 @@ async def wait_for_scheduler(address: HostPort, text: str, limit_s: float) -> No
         DrayError: The last failure when the timeout expired.
     """
     token, clock = Token.parse(text), SystemClock()
-    began_s = clock.monotonic_s()
+    started_s = clock.monotonic_s()
     while True:
-        left_s = limit_s - (clock.monotonic_s() - began_s)
+        left_s = limit_s - (clock.monotonic_s() - started_s)
         try:
             met = await asyncio.to_thread(probe_scheduler, address, token.tls(clock.unix_s()))
             if met is ProbeResult.OURS or left_s <= 0:

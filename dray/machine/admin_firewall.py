@@ -8,7 +8,7 @@ from dray.errors import DrayError
 from dray.machine.core.firewall_rules import FIREWALL_TOOLS
 from dray.machine.tools import run_tool
 
-__all__ = ["active_tools", "listed_ports"]
+__all__ = ["active_tools", "read_open_ports"]
 
 _STATUS_COMMANDS: Final = {
     "ufw": (("ufw", "status"), "Status: active"),
@@ -29,7 +29,7 @@ def _is_active(tool: str) -> bool:
         return False
 
 
-def listed_ports(tool: str) -> str:
+def read_open_ports(tool: str) -> str:
     """Return an active firewall's listing of open ports, for `closed_ports`; blocks.
 
     Raises:

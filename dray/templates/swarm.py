@@ -323,22 +323,22 @@ def _is_mount_template(mount: Mount) -> bool:
     return any(map(has_placeholders, texts))
 
 
-def _fill_or_record(text: str, given: Group, path: Path, mistakes: TemplateProblems) -> str:
+def _fill_or_record(text: str, given: Group, path: Path, errors: TemplateProblems) -> str:
     result = fill(text, given)
     if isinstance(result, TemplateProblem):
-        mistakes[path] = result
+        errors[path] = result
         return text
     return result
 
 
-def _fill_variable(variable: EnvVar, given: Group, mistakes: TemplateProblems) -> EnvVar:
+def _fill_variable(variable: EnvVar, given: Group, errors: TemplateProblems) -> EnvVar:
     text = variable.value
     if text is None or not has_placeholders(text):
         return variable
     result = fill(text, given)
     if isinstance(result, TemplateProblem):
         if _uses_swarm_fields(text):  # else it is meant for the program
-            mistakes["environment", variable.name] = result
+            errors["environment", variable.name] = result
         return variable
     return EnvVar(variable.name, result)
 
@@ -349,24 +349,24 @@ def _uses_swarm_fields(text: str) -> bool:
     return any(_SWARM_FIELD.search(action) for action in actions)
 
 
-def _fill_mount(mount: Mount, given: Group, path: Path, mistakes: TemplateProblems) -> Mount:
+def _fill_mount(mount: Mount, given: Group, path: Path, errors: TemplateProblems) -> Mount:
     if not _is_mount_template(mount):
         return mount
     options = mount.volume and replace(
         mount.volume,
-        labels=_fill_map(mount.volume.labels, given, (*path, "volume", "labels"), mistakes),
+        labels=_fill_map(mount.volume.labels, given, (*path, "volume", "labels"), errors),
     )
     return replace(
         mount,
-        source=_fill_or_record(mount.source, given, (*path, "source"), mistakes),
-        target=_fill_or_record(mount.target, given, (*path, "target"), mistakes),
+        source=_fill_or_record(mount.source, given, (*path, "source"), errors),
+        target=_fill_or_record(mount.target, given, (*path, "target"), errors),
         volume=options,
     )
 
 
-def _fill_map(values: StringMap, given: Group, path: Path, mistakes: TemplateProblems) -> StringMap:
+def _fill_map(values: StringMap, given: Group, path: Path, errors: TemplateProblems) -> StringMap:
     return string_map(
-        {key: _fill_or_record(text, given, (*path, key), mistakes) for key, text in values}
+        {key: _fill_or_record(text, given, (*path, key), errors) for key, text in values}
     )
 
 

@@ -16,8 +16,8 @@ from dray.machine.core.ranges import HostRoute
 __all__ = [
     "BoundPort",
     "bound_ports",
+    "default_interface",
     "local_addresses",
-    "outward_device",
     "program_name",
     "routes",
 ]
@@ -78,7 +78,7 @@ def routes(text: str) -> tuple[HostRoute, ...]:
     return tuple(route for _, route in sorted(by_metric, key=lambda pair: pair[0]))
 
 
-def outward_device(found: Sequence[HostRoute]) -> str:
+def default_interface(found: Sequence[HostRoute]) -> str:
     """Return the interface that leads to other hosts; empty if that is ambiguous.
 
     It is that of the default route, or the only one that belongs to no container or VM.

@@ -173,8 +173,8 @@ class _AddressChange:
             return True
 
         await self._steps.until("etcd", answers, is_told=False)
-        began_s = self._steps.clock.monotonic_s()
-        while self._steps.clock.monotonic_s() - began_s < QUORUM_TIMEOUT_S:
+        started_s = self._steps.clock.monotonic_s()
+        while self._steps.clock.monotonic_s() - started_s < QUORUM_TIMEOUT_S:
             if await self._has_quorum([LOOPBACK]):
                 return True
             await self._steps.clock.sleep(POLL_INTERVAL_S)

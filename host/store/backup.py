@@ -132,9 +132,9 @@ def _atomic_file(path: Path) -> Iterator[BinaryIO]:
         os.close(directory)
 
 
-def remove_partial_backups(folder: Path, now_unix_s: float) -> None:
+def remove_partial_backups(directory: Path, now_unix_s: float) -> None:
     """Remove the temporary files that killed backups left in a directory."""
-    for path in folder.iterdir():
+    for path in directory.iterdir():
         name, _, _ = path.name.removeprefix(".").rpartition(".")
         if path.name.startswith(".") and _BACKUP_NAME.fullmatch(name):
             with contextlib.suppress(FileNotFoundError):
@@ -147,17 +147,17 @@ def backup_name(now_unix_s: float) -> str:
     return f"{datetime.datetime.fromtimestamp(now_unix_s, datetime.UTC):dray-%Y%m%dT%H%M%SZ}.backup"
 
 
-def prune_backups(folder: Path, keep: int = 7, latest: Path | None = None) -> tuple[Path, ...]:
+def prune_backups(directory: Path, keep: int = 7, latest: Path | None = None) -> tuple[Path, ...]:
     """Remove and return a directory's oldest backups; files with other names are kept.
 
     Args:
-        folder: The directory.
+        directory: The directory.
         keep: How many newest ones stay, at least 1.
         latest: The backup that was just made. Those with a later date are counted separately:
             either their clock or the current one is wrong, and neither may displace the other.
     """
     assert keep >= 1, keep
-    backups = sorted(path for path in folder.iterdir() if _BACKUP_NAME.fullmatch(path.name))
+    backups = sorted(path for path in directory.iterdir() if _BACKUP_NAME.fullmatch(path.name))
     later = [path for path in backups if latest is not None and path.name > latest.name]
     removed = (*backups[: len(backups) - len(later)][:-keep], *later[:-keep])
     for path in removed:

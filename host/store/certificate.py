@@ -92,7 +92,7 @@ def issue_store_certificate(
         key = new_key()
         layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_file(files.key, key_pem(key))
-    hosts = dict.fromkeys((address, LOOPBACK, "::1", "localhost", *_own_addresses()))
+    hosts = dict.fromkeys((address, LOOPBACK, "::1", "localhost", *_local_addresses()))
     # Valid from no later than the previous one: etcd must work after a wrong clock is corrected.
     old = _read_certificate(layout)
     made_unix_s = min(now_unix_s, validity_of(old).made_unix_s) if old else now_unix_s
@@ -159,7 +159,7 @@ def _read_key(layout: Layout) -> PrivateKey | None:
     return key if isinstance(key, PrivateKey) else None
 
 
-def _own_addresses() -> list[str]:
+def _local_addresses() -> list[str]:
     """Return this host's global IP addresses.
 
     etcd rejects a peer whose source address is not in its certificate, and routing determines the

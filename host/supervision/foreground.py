@@ -21,7 +21,7 @@ __all__ = ["run_daemons"]
 NOT_IN_CLUSTER_MESSAGE: Final = "this machine is not in a cluster yet: `dray init` or `dray join`"
 
 
-async def run_daemons(layout: Layout, say: Callable[[str], None]) -> None:
+async def run_daemons(layout: Layout, report: Callable[[str], None]) -> None:
     """Run the configured daemons until cancelled, then stop them in order.
 
     Raises:
@@ -29,7 +29,7 @@ async def run_daemons(layout: Layout, say: Callable[[str], None]) -> None:
     """
     lock = await asyncio.to_thread(_prepare, layout)
     daemons = daemons_of(layout)
-    supervisor = Supervisor(daemons, layout.logs, say, random.Random())
+    supervisor = Supervisor(daemons, layout.logs, report, random.Random())
 
     async def answer(question: str) -> str:
         verb, _, name = question.partition(" ")
@@ -49,7 +49,7 @@ async def run_daemons(layout: Layout, say: Callable[[str], None]) -> None:
         return ""
 
     if not await asyncio.to_thread(lambda: any(daemon.settings.exists() for daemon in daemons)):
-        say(NOT_IN_CLUSTER_MESSAGE)
+        report(NOT_IN_CLUSTER_MESSAGE)
     try:
         async with listening(control_socket(layout)) as server, asyncio.TaskGroup() as group:
             group.create_task(supervisor.follow(), name="follow")

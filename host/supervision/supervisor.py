@@ -64,7 +64,7 @@ class Supervisor:
         self,
         daemons: Sequence[Daemon],
         logs: Path,
-        say: Callable[[str], None],
+        report: Callable[[str], None],
         rng: random.Random,
         restart: Backoff = RESTART,
     ) -> None:
@@ -73,13 +73,13 @@ class Supervisor:
         Args:
             daemons: All daemons that the host may run, in start order.
             logs: The directory for their logs.
-            say: Receives a line for every start and exit.
+            report: Receives a line for every start and exit.
             rng: The source of the backoff's jitter.
             restart: The delay before a restart.
         """
         self._daemons = {daemon.name: daemon for daemon in daemons}
         self._logs = logs
-        self._report = say
+        self._report = report
         self._rng = rng
         self._restart = restart
         self._supervised: dict[str, _Supervised] = {}
@@ -225,7 +225,7 @@ class Supervisor:
         except FailedPrecondition as error:
             return 0.0, error.message
         supervised = self._supervised[daemon.name]
-        supervised.up_since_s = began_s = loop.time()
+        supervised.up_since_s = started_s = loop.time()
         self._report(f"{daemon.name:<10} started")
         try:
             status = await process.wait()
@@ -237,7 +237,7 @@ class Supervisor:
                     "killed"
                 )
         if daemon.sockets and status == 0:
-            return loop.time() - began_s, ""
+            return loop.time() - started_s, ""
         lines = await asyncio.to_thread(last_lines, log)
         suffix = f"; its last output: {lines[-1][:LAST_LINE_CHARS_MAX]}" if lines else ""
-        return loop.time() - began_s, f"ended with status {status}{suffix}"
+        return loop.time() - started_s, f"ended with status {status}{suffix}"

@@ -252,7 +252,9 @@ class Agent:
         if frozenset(change.orphans) != self.tasks.orphans:
             self.tasks.orphans = frozenset(change.orphans)
             self.tasks.changed.send()
-            await self.tasks.flushed()  # before the assignment is: it would stop them otherwise
+            await (
+                self.tasks.wait_flushed()
+            )  # before the assignment is: it would stop them otherwise
         if before != assigned:
             await asyncio.to_thread(self._parts.disk.write_assignment, assigned)
         self.assigned = assigned
@@ -453,7 +455,7 @@ class Agent:
             await self._adopt()
             stored.cancel()
             self._is_adopted = True
-            await self.singletons.adopted()
+            await self.singletons.claim_running()
             self._group = group
             try:
                 for task_id, state in self.tasks.states.items():
@@ -553,12 +555,14 @@ class Agent:
         known = {state.container_id for state in self.tasks.states.values()}
         found = []
         for container in containers:
-            why = foreign_reason(container, known)
-            if not why:
+            reason = foreign_reason(container, known)
+            if not reason:
                 found.append(container)
             elif container.container_id not in self._ignored:
                 self._ignored.add(container.container_id)
-                self._parts.log.warning("container ignored", container=container.name, reason=why)
+                self._parts.log.warning(
+                    "container ignored", container=container.name, reason=reason
+                )
         return found
 
     def _list_unchanged(self, running: Mapping[str, Health]) -> frozenset[str]:

@@ -179,8 +179,8 @@ class LogReader:
         with self._holds:
             for source in sources:
                 if job_of_run(source.slot.service):
-                    self._holds.enter_context(self._reading(source))
-            async with contextlib.aclosing(self._merged(sources)) as merged:
+                    self._holds.enter_context(self._count_reader(source))
+            async with contextlib.aclosing(self._merge_existing_lines(sources)) as merged:
                 async for item in merged:
                     yield item
             if self._query.follow:
@@ -188,7 +188,7 @@ class LogReader:
                     async for item in followed:
                         yield item
 
-    def _reading(self, source: _Source) -> contextlib.AbstractContextManager[None]:
+    def _count_reader(self, source: _Source) -> contextlib.AbstractContextManager[None]:
         is_run = bool(job_of_run(source.slot.service))
         return self._reader_counts.reading(source.container_id, is_run=is_run)
 
@@ -229,7 +229,7 @@ class LogReader:
 
     # ---- existing lines --------------------------------------------------------------------------
 
-    async def _merged(
+    async def _merge_existing_lines(
         self, sources: tuple[_Source, ...]
     ) -> AsyncGenerator[LogLine | LogNotice, None]:
         """Yield the existing lines of all containers, in time order."""
@@ -343,7 +343,7 @@ class LogReader:
 
     async def _follow(self, source: _Source, queue: asyncio.Queue[LogLine | LogNotice]) -> None:
         """Put a container's new lines into the queue until it ends."""
-        with self._reading(source):
+        with self._count_reader(source):
             while True:
                 try:
                     await self._enqueue_unread(source, queue)

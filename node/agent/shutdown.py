@@ -50,7 +50,7 @@ async def end_all(tasks: TaskTable, entry_of: Entries, wake: Callable[[TaskId], 
                     await tasks.changed.wait(tasks.changed.number)
         except TimeoutError:
             raise DeadlineExceeded(f"{len(left)} containers have not ended") from None
-    await tasks.flushed()
+    await tasks.wait_flushed()
 
 
 async def stop_without_agent(

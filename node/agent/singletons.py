@@ -55,7 +55,7 @@ class NoGuard:
 
 
 class Singletons:
-    """The singletons of a node. Call `load`, then `adopted` when its containers are known."""
+    """The singletons of a node. Call `load`, then `claim_running` when its containers are known."""
 
     def __init__(
         self,
@@ -100,7 +100,7 @@ class Singletons:
         for guarded in self._guarded.values():
             self._grants.claim(guarded.task_id, guarded.slot, guarded.until_s)
 
-    async def adopted(self) -> None:
+    async def claim_running(self) -> None:
         """Claim the slots of all running singletons; those without a lease are stopped now."""
         now_s = self._clock.boottime_s()
         for state in self._tasks.states.values():

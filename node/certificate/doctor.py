@@ -35,7 +35,9 @@ def certificate_problems(
     if refusal is not None:
         return ((refusal.problem, refusal.repair),)
     if is_expiring_soon(validity, now_unix_s):
-        why = "the log says why it was not renewed: journalctl -u dray-node"
-        repair = why if is_issued else "replace it in time; the daemon loads the new one by itself"
+        reason = "the log says why it was not renewed: journalctl -u dray-node"
+        repair = (
+            reason if is_issued else "replace it in time; the daemon loads the new one by itself"
+        )
         return ((f"this machine's certificate expires on {date(validity.ends_unix_s)}", repair),)
     return ()

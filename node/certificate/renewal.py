@@ -162,8 +162,10 @@ class Renewal:
             faults[FaultKind.CERTIFICATE] = self._certificate.problem
         elif is_expiring_soon(life, now_unix_s) and now_unix_s < life.ends_unix_s:
             left = days(life.ends_unix_s - now_unix_s)
-            why = f", and could not be renewed: {self._error}" if self._error else ""
-            text = f"this machine's certificate expires in {left}, on {date(life.ends_unix_s)}{why}"
+            reason = f", and could not be renewed: {self._error}" if self._error else ""
+            text = (
+                f"this machine's certificate expires in {left}, on {date(life.ends_unix_s)}{reason}"
+            )
             faults[FaultKind.CERTIFICATE] = text
         if self._is_connected():
             return faults

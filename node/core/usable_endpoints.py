@@ -11,8 +11,8 @@ those with the best standing present are used, so there is an answer as long as 
 
 Of two tasks of a slot with the same standing the one with the higher (epoch, task id) is used, so a
 new task never displaces the old one before it is ready. In a canary update both are: the new
-ones have a *share* of the traffic, and `weighted` repeats endpoints so that each revision gets its
-own.
+ones have a *share* of the traffic, and `repeat_by_weight` repeats endpoints so that each revision
+gets its own.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from dray.model import Endpoint, EndpointView, Epoch, Health, MemberState, SlotK
 from dray.names import TaskId
 
 __all__ = [
+    "EndpointStatus",
     "Judgement",
     "Selection",
-    "Standing",
+    "classify_endpoint",
     "has_ready",
     "is_ready",
     "only_adds",
+    "repeat_by_weight",
     "select",
-    "standing",
-    "weighted",
 ]
 
 WEIGHTED_ENTRIES_MAX: Final = 1_000  # entries in a weighted list
@@ -47,7 +47,7 @@ SHARE_ERROR_MAX: Final = 0.05  # relative error of a share: 4.75 % is good enoug
 _ReplicaKey: TypeAlias = tuple[SlotKey, bool]
 
 
-class Standing(enum.IntEnum):
+class EndpointStatus(enum.IntEnum):
     """How fit an endpoint is for traffic; the lowest value present wins."""
 
     READY = 1
@@ -92,28 +92,28 @@ class Selection:
     is_last_resort: bool
 
 
-def standing(view: EndpointView) -> tuple[Standing, str]:
+def classify_endpoint(view: EndpointView) -> tuple[EndpointStatus, str]:
     """Return how fit an endpoint is for traffic, and the reason as a phrase."""
     if view.member_state is MemberState.LEFT:
-        return Standing.GONE, "node has left"
+        return EndpointStatus.GONE, "node has left"
     if view.member_state is MemberState.DEAD and not view.is_daemon_down:
-        return Standing.LOST, "node is dead"
+        return EndpointStatus.LOST, "node is dead"
     endpoint = view.endpoint
     if endpoint.draining:
-        return Standing.NOT_READY, "draining"
+        return EndpointStatus.NOT_READY, "draining"
     if endpoint.health is Health.STARTING:
-        return Standing.NOT_READY, "starting"
+        return EndpointStatus.NOT_READY, "starting"
     if endpoint.health is Health.UNHEALTHY:
-        return Standing.NOT_READY, "unhealthy"
+        return EndpointStatus.NOT_READY, "unhealthy"
     if endpoint.share == 0:
-        return Standing.NOT_READY, NO_TRAFFIC
+        return EndpointStatus.NOT_READY, NO_TRAFFIC
     if view.member_state is MemberState.SUSPECT:
-        return Standing.RESERVE, "node is suspect"
+        return EndpointStatus.RESERVE, "node is suspect"
     if view.member_state is MemberState.STALLED:
-        return Standing.RESERVE, "node is stalled"
+        return EndpointStatus.RESERVE, "node is stalled"
     if view.member_state is MemberState.DEAD:
-        return Standing.RESERVE, "node's daemon is down"
-    return Standing.READY, "running" if endpoint.health is Health.NONE else "healthy"
+        return EndpointStatus.RESERVE, "node's daemon is down"
+    return EndpointStatus.READY, "running" if endpoint.health is Health.NONE else "healthy"
 
 
 def select(views: Iterable[EndpointView], networks: Set[str] | None = None) -> Selection:
@@ -124,8 +124,8 @@ def select(views: Iterable[EndpointView], networks: Set[str] | None = None) -> S
         networks: Full names of the client's Compose networks: only endpoints on one of them count.
             None: all count.
     """
-    judged = [(view, *_standing_for_client(view, networks)) for view in views]
-    best = min((level for _, level, _ in judged), default=Standing.GONE)
+    judged = [(view, *_classify_for_client(view, networks)) for view in views]
+    best = min((level for _, level, _ in judged), default=EndpointStatus.GONE)
     fit = [view.endpoint for view, level, _ in judged if level is best]
     shares = [endpoint.share for endpoint in fit if endpoint.share is not None]
     has_all = bool(shares) and min(shares) >= 100
@@ -141,11 +141,11 @@ def select(views: Iterable[EndpointView], networks: Set[str] | None = None) -> S
     return Selection(
         used=tuple(verdict.view for verdict in verdicts if verdict.is_used),
         judged=verdicts,
-        is_last_resort=best in (Standing.NOT_READY, Standing.LOST),
+        is_last_resort=best in (EndpointStatus.NOT_READY, EndpointStatus.LOST),
     )
 
 
-def weighted(used: Sequence[EndpointView]) -> tuple[EndpointView, ...]:
+def repeat_by_weight(used: Sequence[EndpointView]) -> tuple[EndpointView, ...]:
     """Return used endpoints, repeated so that a random one is of each revision by its share.
 
     While nodes have heard of different shares, the lowest holds.
@@ -184,7 +184,7 @@ def _weighted_counts(new: int, old: int, percent: int) -> tuple[int, int]:
 
 def has_ready(views: Iterable[EndpointView]) -> bool:
     """Return whether a service has a ready endpoint for new connections."""
-    return any(standing(view)[0] <= Standing.RESERVE for view in views)
+    return any(classify_endpoint(view)[0] <= EndpointStatus.RESERVE for view in views)
 
 
 def only_adds(before: Iterable[Endpoint], after: Iterable[Endpoint]) -> bool:
@@ -200,10 +200,12 @@ def is_ready(endpoint: Endpoint) -> bool:
     return not endpoint.draining and endpoint.health in (Health.NONE, Health.HEALTHY)
 
 
-def _standing_for_client(view: EndpointView, networks: Set[str] | None) -> tuple[Standing, str]:
+def _classify_for_client(
+    view: EndpointView, networks: Set[str] | None
+) -> tuple[EndpointStatus, str]:
     if networks is not None and networks.isdisjoint(view.endpoint.networks):
-        return Standing.GONE, "another network"
-    return standing(view)
+        return EndpointStatus.GONE, "another network"
+    return classify_endpoint(view)
 
 
 def _replica_key(endpoint: Endpoint) -> _ReplicaKey:
@@ -226,12 +228,12 @@ def _order(endpoint: Endpoint) -> tuple[Epoch, TaskId]:
 
 def _judge_endpoint(
     view: EndpointView,
-    level: Standing,
+    level: EndpointStatus,
     reason: str,
-    best: Standing,
+    best: EndpointStatus,
     newest: dict[_ReplicaKey, tuple[Epoch, TaskId]] | None,
 ) -> Judgement:
-    if level is not best or level is Standing.GONE:
+    if level is not best or level is EndpointStatus.GONE:
         return Judgement(view, False, reason)
     if newest is not None and _order(view.endpoint) != newest[_replica_key(view.endpoint)]:
         return Judgement(view, False, "older task of the slot")

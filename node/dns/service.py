@@ -164,9 +164,9 @@ class NodeDns:
         pause_s = RESTART_BACKOFF_S
         try:
             while True:
-                began_s = self._clock.monotonic_s()
+                started_s = self._clock.monotonic_s()
                 status = await self._run_one(bound)
-                was_stable = self._clock.monotonic_s() - began_s >= BACKOFF_RESET_AFTER_S
+                was_stable = self._clock.monotonic_s() - started_s >= BACKOFF_RESET_AFTER_S
                 pause_s = (
                     RESTART_BACKOFF_S if was_stable else min(2 * pause_s, RESTART_BACKOFF_MAX_S)
                 )

@@ -49,9 +49,9 @@ class GuardedTask:
 class Guard:
     """The daemon's handle on the fencing process. Every method blocks."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         """Keep the deadline file in a directory, which should be on tmpfs."""
-        self._directory = folder
+        self._directory = directory
 
     def read(self) -> tuple[GuardedTask, ...]:
         """Return the tasks that the previous daemon wrote during this host boot.

@@ -137,10 +137,10 @@ def _daemonize() -> None:
         file.write("-1000")
 
 
-def main(folder: str) -> None:
+def main(directory: str) -> None:
     """Enforce the deadlines in a directory, unless another process already does."""
-    path = os.path.join(folder, FILE)
-    lock = os.open(os.path.join(folder, LOCK), os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
+    path = os.path.join(directory, FILE)
+    lock = os.open(os.path.join(directory, LOCK), os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
     is_in_background = False
     while _read(path) is not None:
         try:

@@ -22,7 +22,7 @@ from dray.model import (
     ServiceKey,
 )
 from dray.names import NodeId, TaskId
-from dray.node.core.usable_endpoints import Standing, standing
+from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint
 from dray.node.gossip.core.facts.packing import service_fact_name
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core import plan
@@ -175,7 +175,7 @@ class Balancer:
         self._claims.bind_freed()
         self._changed |= self._refused_ports.keys()
 
-    def living_peers(self, config: NetworkConfig) -> list[NetworkPeer]:
+    def alive_peers(self, config: NetworkConfig) -> list[NetworkPeer]:
         """Return the other nodes that gossip reports as alive."""
         members = {peer: self._view.member(peer.node_id) for peer in config.peers if self._view}
         return [
@@ -335,7 +335,7 @@ class Balancer:
                 lambda address: self._is_local(address) and address not in local_addresses,
                 service_keys(facts, ports),
             )
-        is_ready = any(standing(view)[0] is Standing.READY for view in views)
+        is_ready = any(classify_endpoint(view)[0] is EndpointStatus.READY for view in views)
         return entries if is_ready else {}
 
     def _ready_host_ports(
@@ -352,7 +352,7 @@ class Balancer:
         ready = {
             view.endpoint.task_id
             for view in views
-            if view.node_id == self._node_id and standing(view)[0] is Standing.READY
+            if view.node_id == self._node_id and classify_endpoint(view)[0] is EndpointStatus.READY
         }
         return [
             (port, task.filtered.address)
@@ -390,7 +390,9 @@ class Balancer:
     def _is_lost(self, key: ServiceKey) -> bool:
         assert self._view is not None
         views = self._view.endpoints(key)
-        return bool(views) and all(standing(view)[0] >= Standing.LOST for view in views)
+        return bool(views) and all(
+            classify_endpoint(view)[0] >= EndpointStatus.LOST for view in views
+        )
 
     def _note_flows(
         self, key: ServiceKey, views: Sequence[EndpointView], served: tuple[NodePort, ...]

@@ -32,7 +32,7 @@ from dray.names import TaskId
 from dray.node.interfaces import Attached, AttachRefused, Discovery, NetworkConfig, NetworkPeer
 from dray.node.network.balancer import Balancer
 from dray.node.network.core.check_interval import CheckInterval
-from dray.node.network.core.observed import ObservedNetwork, strays, unbridged_links
+from dray.node.network.core.observed import ObservedNetwork, unattached_interfaces, unbridged_links
 from dray.node.network.core.plan import (
     Plan,
     StepKind,
@@ -69,7 +69,7 @@ class OverlayNetwork:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         engine: EngineNetworks,
         *,
         clock: Clock,
@@ -80,7 +80,7 @@ class OverlayNetwork:
         """Create the object without reading or changing the host.
 
         Args:
-            folder: The directory for addresses and the containers' resolv.conf files.
+            directory: The directory for addresses and the containers' resolv.conf files.
             engine: The Docker Engine's networks.
             clock: For address quarantine, fault times and the loops.
             log: Gets a line for every repair.
@@ -98,7 +98,7 @@ class OverlayNetwork:
             self._claims, self._table_worker, self._faults, clock, handover_max_s
         )
         self._addresses = TaskAddresses(
-            folder, self._claims, self._table, self._table_worker, clock, resolv_conf
+            directory, self._claims, self._table, self._table_worker, clock, resolv_conf
         )
         self._paths = PeerPaths(clock.monotonic_s())
         self._config: NetworkConfig | None = None
@@ -205,7 +205,7 @@ class OverlayNetwork:
                 {} if is_open or not opens else await self._host_worker.run(kernel.docker_chains)
             )
             loose = (
-                strays(observed.links, await self._find_container_veths(observed))
+                unattached_interfaces(observed.links, await self._find_container_veths(observed))
                 if network
                 else ()
             )
@@ -294,7 +294,7 @@ class OverlayNetwork:
     async def _test_paths(self, config: NetworkConfig) -> None:
         """Report peers that do not answer through the tunnel, or not to large packets."""
         mtus = self._paths.mtus
-        await self._paths.test(self._living_peers(), self._clock.monotonic_s())
+        await self._paths.test(self._alive_peers(), self._clock.monotonic_s())
         self._faults.set("tunnel", self._paths.unreachable)
         self._faults.set("size", self._paths.problems(config.peers))
         if mtus != self._paths.mtus:
@@ -302,12 +302,12 @@ class OverlayNetwork:
 
     async def unreachable_peers(self) -> list[str]:
         """Return a sentence for every living peer that does not answer through the tunnel."""
-        return await self._paths.unreachable_now(self._living_peers())
+        return await self._paths.unreachable_now(self._alive_peers())
 
-    def _living_peers(self) -> list[NetworkPeer]:
+    def _alive_peers(self) -> list[NetworkPeer]:
         if self._config is None or not self._is_ready:
             return []
-        return self._table.living_peers(self._config)
+        return self._table.alive_peers(self._config)
 
     # ---- tasks -----------------------------------------------------------------------------------
 

@@ -138,9 +138,9 @@ class TableWriter:
         """
         return await self._worker.run(self._firewall.arrivals)
 
-    def living_peers(self, config: NetworkConfig) -> list[NetworkPeer]:
+    def alive_peers(self, config: NetworkConfig) -> list[NetworkPeer]:
         """Return the other nodes that gossip reports as alive."""
-        return [] if self._balancer is None else self._balancer.living_peers(config)
+        return [] if self._balancer is None else self._balancer.alive_peers(config)
 
     async def follow(self, discovery: Discovery) -> None:
         """Keep the table in step with gossip; runs forever.

@@ -41,7 +41,7 @@ class TaskAddresses:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         claims: Claims,
         table: TableWriter,
         worker: Worker,
@@ -51,14 +51,14 @@ class TaskAddresses:
         """Read nothing yet.
 
         Args:
-            folder: For addresses.json and the containers' resolv.conf files.
+            directory: For addresses.json and the containers' resolv.conf files.
             claims: The ports that this node publishes.
             table: Lets tasks be reached.
             worker: Reads and writes the files.
             clock: For the rest of addresses that were given back.
             resolv_conf: Makes the containers' resolv.conf; None: Docker's own is used.
         """
-        self._directory = folder
+        self._directory = directory
         self._host_ports = HostPorts(claims)
         self._table = table
         self._worker = worker

@@ -57,10 +57,10 @@ class GpuSource(Protocol):
 class NvidiaGpus:
     """Finds NVIDIA GPUs by `nvidia-smi` or the driver's files; a `GpuSource`."""
 
-    def __init__(self, tool: str = "nvidia-smi", folder: Path = _DRIVER_DIRECTORY) -> None:
+    def __init__(self, tool: str = "nvidia-smi", directory: Path = _DRIVER_DIRECTORY) -> None:
         """Set the tool's name, found on PATH, and the driver's directory."""
         self._tool = tool
-        self._directory = folder
+        self._directory = directory
 
     async def glance(self) -> GpuReading:
         """Return the GPUs of the driver's files."""

@@ -8,7 +8,7 @@ import secrets
 
 from dray.errors import FailedPrecondition
 
-__all__ = ["aside_path", "find_directory", "find_leftovers", "owner_offset", "staging_path"]
+__all__ = ["find_directory", "find_leftovers", "old_data_path", "owner_offset", "staging_path"]
 
 
 def find_directory(volume: str, mountpoint: str) -> str:
@@ -28,7 +28,7 @@ def find_directory(volume: str, mountpoint: str) -> str:
         )
     directory = os.path.realpath(mountpoint)
     try:
-        if os.path.isdir(aside := aside_path(directory)):
+        if os.path.isdir(aside := old_data_path(directory)):
             os.rename(aside, staging_path(directory) if os.path.isdir(directory) else directory)
         os.close(os.open(directory, os.O_RDONLY | os.O_DIRECTORY))
         mounts = _mount_points()
@@ -50,7 +50,7 @@ def staging_path(directory: str) -> str:
     return f"{directory}.dray-staging-{secrets.token_hex(8)}"
 
 
-def aside_path(directory: str) -> str:
+def old_data_path(directory: str) -> str:
     """Return where the old data is during a swap that takes several steps."""
     return f"{directory}.dray-aside"
 

@@ -17,14 +17,14 @@ from typing import IO, Final
 from dray.disk_space import free_bytes_min
 from dray.errors import FailedPrecondition
 
-__all__ = ["spooled"]
+__all__ = ["spool_chunks"]
 
 CHUNK_BYTES: Final = 65_536
 MEMORY_BYTES_MAX: Final = 1_048_576  # smaller uploads never touch the disk
 
 
 @contextlib.asynccontextmanager
-async def spooled(
+async def spool_chunks(
     chunks: AsyncIterator[bytes], directory: Path
 ) -> AsyncIterator[AsyncIterator[bytes]]:
     """Give the chunks again once the last one has arrived; an error of `chunks` is raised first.

@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import IO, Final
 
 from dray.errors import FailedPrecondition
-from dray.node.volumes.directories import aside_path
-from dray.node.volumes.tree import FILE_TYPES, Tree, blame, is_portable, write_flags
+from dray.node.volumes.directories import old_data_path
+from dray.node.volumes.tree import FILE_TYPES, Tree, is_portable, wrap_file_errors, write_flags
 from dray.volume_archive.entries import (
     Chunk,
     Entry,
@@ -51,7 +51,7 @@ def stage(archive: IO[bytes], directory: str, staging: str, owner_offset: tuple[
             if not entry.path:
                 root = replace(entry, xattrs=xattrs)
                 continue
-            with blame("write", entry.path):
+            with wrap_file_errors("write", entry.path):
                 digest = _create(tree, entry, chunks)
                 spool.write(replace(entry, xattrs=xattrs, digest=digest).encode())
         spool.write(root.encode())
@@ -65,7 +65,7 @@ def stage(archive: IO[bytes], directory: str, staging: str, owner_offset: tuple[
             _set_metadata(tree, entry)
         _sync_file_system(spool.fileno())
         for entry in entries():
-            with blame("read", entry.path):
+            with wrap_file_errors("read", entry.path):
                 if difference := _verify(tree, entry):
                     raise FailedPrecondition(f"the file system altered the copy: {difference}")
 
@@ -92,7 +92,7 @@ def swap(directory: str, staging: str) -> None:
 
 def _swap_in_steps(directory: str, staging: str) -> None:
     """Swap by three renames, as ZFS before 2.2 needs; `find_directory` undoes an unfinished one."""
-    aside = aside_path(directory)
+    aside = old_data_path(directory)
     os.rename(directory, aside)
     try:
         os.rename(staging, directory)
@@ -139,22 +139,25 @@ def _set_metadata(tree: Tree, entry: Entry) -> None:
     """Set owner, attributes, mode and times. A new owner clears setuid bits and capabilities."""
     if entry.kind is Kind.HARD_LINK:
         return
-    with blame("set the owner of", entry.path):
+    with wrap_file_errors("set the owner of", entry.path):
         location = tree.locate(entry.path)
         uid, gid = entry.uid + tree.owner_offset[0], entry.gid + tree.owner_offset[1]
         os.chown(location, uid, gid, follow_symlinks=False)
-    with blame("set the extended attributes of", entry.path):
+    with wrap_file_errors("set the extended attributes of", entry.path):
         with tree.open(entry.path) as (inherited, _, _):
             for name, _ in inherited.xattrs:
                 os.removexattr(location, name, follow_symlinks=False)
         for name, value in entry.xattrs:
             os.setxattr(location, name, bytes.fromhex(value), follow_symlinks=False)
-    with blame("set the mode and times of", entry.path):
+    with wrap_file_errors("set the mode and times of", entry.path):
         if entry.kind is not Kind.SYMLINK:
             os.chmod(location, entry.mode)
         os.utime(location, ns=(entry.atime_ns, entry.mtime_ns), follow_symlinks=False)
     if entry.flags or inherited.flags:
-        with blame("set the chattr attributes of", entry.path), tree.open(entry.path) as opened:
+        with (
+            wrap_file_errors("set the chattr attributes of", entry.path),
+            tree.open(entry.path) as opened,
+        ):
             write_flags(opened[2], entry.flags)
 
 

@@ -23,11 +23,11 @@ from dray.volume_archive.layout import EXTENTS_MAX
 __all__ = [
     "FILE_TYPES",
     "Tree",
-    "blame",
     "find_extents",
     "is_portable",
     "read_chunks",
     "remove_tree",
+    "wrap_file_errors",
     "write_flags",
 ]
 
@@ -59,7 +59,7 @@ _DIRECTORY: Final = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
 @contextlib.contextmanager
-def blame(action: str, path: str) -> Iterator[None]:
+def wrap_file_errors(action: str, path: str) -> Iterator[None]:
     """Turn a failure of the file system into an error that names the volume's file."""
     try:
         yield
@@ -157,7 +157,7 @@ class Tree:
         while pending:
             path = pending.pop()
             with contextlib.ExitStack() as stack:
-                with blame("read", path):
+                with wrap_file_errors("read", path):
                     try:
                         entry, status, descriptor = stack.enter_context(self.open(path))
                         names = os.listdir(descriptor) if entry.kind is Kind.DIRECTORY else []

@@ -15,7 +15,7 @@ from typing import IO
 from dray.errors import DrayError, FailedPrecondition
 from dray.node.volumes.directories import find_leftovers
 from dray.node.volumes.staging import stage, swap
-from dray.node.volumes.tree import Tree, blame, find_extents, read_chunks, remove_tree
+from dray.node.volumes.tree import Tree, find_extents, read_chunks, remove_tree, wrap_file_errors
 from dray.volume_archive.writer import ArchiveWriter
 
 __all__ = ["main", "write_archive", "write_manifest"]
@@ -25,7 +25,7 @@ def write_archive(tree: Tree, file: IO[bytes]) -> None:
     """Write all files of a tree as an archive."""
     writer = ArchiveWriter(file)
     for entry, descriptor in tree.walk():
-        with blame("read", entry.path):
+        with wrap_file_errors("read", entry.path):
             extents = find_extents(descriptor, entry.size_bytes)
             writer.add(entry, extents, read_chunks(descriptor, extents))
     writer.finish()
@@ -34,7 +34,7 @@ def write_archive(tree: Tree, file: IO[bytes]) -> None:
 def write_manifest(tree: Tree, file: IO[bytes]) -> None:
     """Write a manifest's line for each file of a tree."""
     for entry, descriptor in tree.walk():
-        with blame("read", entry.path):
+        with wrap_file_errors("read", entry.path):
             file.write(tree.add_digest(entry, descriptor).encode())
         if not entry.path:
             file.flush()  # a caller may only want to know that the volume can be read

@@ -98,7 +98,7 @@ class DailyBackups:
     async def run(self) -> None:
         """Make a backup whenever one is due, until cancelled."""
         clock = self._clock
-        began_s = clock.monotonic_s()
+        started_s = clock.monotonic_s()
         tried_at_s: float | None = None
         while True:
             await clock.sleep(POLL_INTERVAL_S)
@@ -107,7 +107,7 @@ class DailyBackups:
             try:
                 state = BackupState(
                     clock.unix_s(),
-                    now_s - began_s,
+                    now_s - started_s,
                     None if tried_at_s is None else now_s - tried_at_s,
                     made_unix_s,
                     keys_unix_s,
@@ -122,9 +122,9 @@ class DailyBackups:
 
     async def _back_up(self) -> None:
         """Make a backup, and remember why it failed."""
-        began_s = self._clock.monotonic_s()
+        started_s = self._clock.monotonic_s()
         self._problem = await _run_backup(self._plan.folder, self._argv)
-        duration_ms = round((self._clock.monotonic_s() - began_s) * 1000)
+        duration_ms = round((self._clock.monotonic_s() - started_s) * 1000)
         fields = {"path": str(self._plan.folder), "duration_ms": duration_ms}
         if self._problem:
             self._log.warning("cluster not saved", error=self._problem, **fields)

@@ -85,8 +85,8 @@ class OnScaleHook:
         self._log.info("on_scale was called", wish=wish.wish, error=failure)
         names = [str(service["service"]) for service in wish.services]
         names += [str(node["name"]) for node in wish.machines]
-        why = f"{'waiting' if wish.services else 'idle'}: {', '.join(names[:5])}"
-        message = f"{wish.wish} machines wanted ({why})"
+        reason = f"{'waiting' if wish.services else 'idle'}: {', '.join(names[:5])}"
+        message = f"{wish.wish} machines wanted ({reason})"
         level = EventLevel.WARNING if failure else EventLevel.INFO
         message += f"; on_scale failed: {failure}" if failure else ""
         draft = EventDraft(EventKind.CLUSTER, level, "cluster", message, f"{wish.wish} machines")

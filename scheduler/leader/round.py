@@ -345,14 +345,14 @@ class SchedulingLoop:
         for node_id, record in snapshot.nodes.items():
             node, error = observed.nodes.get(node_id), self._fleet.problems.get(node_id)
             if node is not None and node.unread:
-                why = f"a report of it cannot be read ({node.unread})"
+                reason = f"a report of it cannot be read ({node.unread})"
             elif error is not None:
-                why = f"what it reported makes no sense ({error!r:.200})"
+                reason = f"what it reported makes no sense ({error!r:.200})"
             elif node is not None and node.refused:
-                why = f"it refused its assignment ({node.refused:.200})"
+                reason = f"it refused its assignment ({node.refused:.200})"
             else:
                 continue
-            yield f"node {record.name} gets no new tasks, and keeps what it runs: {why}"
+            yield f"node {record.name} gets no new tasks, and keeps what it runs: {reason}"
 
     async def _commit(self, planned: RoundPlan, outcome: _Outcome) -> _End:
         """Write verdicts, then steps, then events; send nodes what is written at once."""
@@ -383,7 +383,7 @@ class SchedulingLoop:
                 Txn(fences_of(planned.snapshot, self._term.fence), ())
             )
             if isinstance(response, Conflict):
-                return self._why(response)
+                return self._classify_conflict(response)
         for removal in due:
             self._streams.remove_volumes(removal.node_id, removal.project, removal.names)
         self._removed_at_s = {removal: known.get(removal, now_s) for removal in removals}
@@ -400,7 +400,7 @@ class SchedulingLoop:
         response = await self._commit_txn(batch.txn(fences, outcome.revisions))
         outcome.revision = response.revision
         if isinstance(response, Conflict):
-            return self._why(response)
+            return self._classify_conflict(response)
         for operation in batch.operations:
             outcome.revisions[operation.key] = StoreRevision(0)  # gone, unless it was put
         outcome.revisions.update(dict.fromkeys(batch.keys, response.revision))
@@ -437,10 +437,10 @@ class SchedulingLoop:
             # An empty transaction returns the store's newest revision, which no mirror may ever
             # see.
             self._committed_revision = response.revision
-        self._mirror.saw_revision(response.revision, before)
+        self._mirror.check_revision(response.revision, before)
         return response
 
-    def _why(self, conflict: Conflict) -> _End:
+    def _classify_conflict(self, conflict: Conflict) -> _End:
         """Return whether a conflict means that this scheduler no longer leads."""
         fence = self._term.fence
         for item in conflict.current:
@@ -493,8 +493,8 @@ class SchedulingLoop:
         planned_services = self._scope.services
         assert planned_services is not None, "a round has a scope"
         return {
-            slot: why
-            for slot, why in self._pending.items()
+            slot: reason
+            for slot, reason in self._pending.items()
             if slot.service_key not in planned_services and slot.service_key in snapshot.services
         }
 

@@ -264,8 +264,8 @@ class NodeStreams:
     def unread(self, link: Link, error: Exception) -> None:
         """Note that a message of a node cannot be read; it is skipped, and the stream continues."""
         node_id = self._sessions.node_of(link.stream)
-        why = " ".join(str(error).split())[:DECODE_ERROR_CHARS_MAX] or type(error).__name__
-        if node_id is None or not self.observations.note_unreadable_report(node_id, why):
+        reason = " ".join(str(error).split())[:DECODE_ERROR_CHARS_MAX] or type(error).__name__
+        if node_id is None or not self.observations.note_unreadable_report(node_id, reason):
             return
         self._log.error("report cannot be read", node_id=node_id, exc_info=error)
         self._changed.set()

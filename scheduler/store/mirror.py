@@ -7,7 +7,7 @@ nothing while nothing has changed. Leader and API read the same copy.
 - After `Compacted` (also of a store restored from a backup) everything is listed again. The old
   copy is served until the new one is complete.
 - A value that cannot be read is left out (`Snapshot.damaged`) and logged once.
-- A caller whose response has a revision below the copy's calls `saw_revision`: the store was
+- A caller whose response has a revision below the copy's calls `check_revision`: the store was
   restored to an older state, and the copy is discarded at once.
 """
 
@@ -105,7 +105,7 @@ class Mirror:
             least_s: Shortest pause.
             most_s: Longest pause, for what depends on the time.
         """
-        began_s = clock.monotonic_s()
+        started_s = clock.monotonic_s()
         changed = asyncio.ensure_future(self._wait_for_other_revision(seen))
         ended = asyncio.ensure_future(sleep_in_step(clock, most_s))
         try:
@@ -113,7 +113,7 @@ class Mirror:
         finally:
             changed.cancel()
             ended.cancel()
-        left_s = began_s + least_s - clock.monotonic_s()
+        left_s = started_s + least_s - clock.monotonic_s()
         if left_s > 0:
             await clock.sleep(left_s)
 
@@ -141,7 +141,7 @@ class Mirror:
             self._expected.clear()
         self._expected[key] = (value, assignment)
 
-    def saw_revision(self, revision: StoreRevision, before: StoreRevision) -> None:
+    def check_revision(self, revision: StoreRevision, before: StoreRevision) -> None:
         """Detect a restore from backup by comparing a response's revision with the copy's.
 
         If it is below the copy's revision from before the call, the copy is discarded and

@@ -85,7 +85,7 @@ def command_line() -> Described:
     """Return every verb with its flags and arguments, and the settings of the daemons."""
     found: Described = {}
     for verb in app.VERBS:
-        parser = app._whole(verb)
+        parser = app._build_full_parser(verb)
         found[verb] = _arguments(parser)
         choices = {} if parser.actions is None else parser.actions.choices
         for action, inner in choices.items():

@@ -41,7 +41,7 @@ def usage_error(arguments: list[str]) -> str:
     """Return why the real parser refuses the arguments, or an empty string."""
     parser = app._parser()
     try:
-        _, unknown = parser.parse_known_args(app._meant(arguments))
+        _, unknown = parser.parse_known_args(app._expand_aliases(arguments))
     except UsageError as error:
         return str(error)
     except SystemExit as stop:  # after --help

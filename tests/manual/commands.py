@@ -6,7 +6,7 @@ import argparse
 from collections import Counter
 from typing import Final
 
-from dray.cli.app import GROUPS, VERBS, _module, _whole
+from dray.cli.app import GROUPS, VERBS, _build_full_parser, _module
 from dray.cli.command_line.examples import format_examples
 from tests.manual.markdown import table
 
@@ -36,7 +36,9 @@ def shared_flags() -> str:
 
 
 def _shared() -> list[tuple[str, str]]:
-    lines = Counter(line for verb in VERBS for line in _lines(_whole(verb)) if line[0][1] == "-")
+    lines = Counter(
+        line for verb in VERBS for line in _lines(_build_full_parser(verb)) if line[0][1] == "-"
+    )
     most: Counter[str] = Counter()
     for (flag, _), count in lines.items():
         most[flag] = max(most[flag], count)
@@ -44,7 +46,7 @@ def _shared() -> list[tuple[str, str]]:
 
 
 def _section(verb: str, shared: list[tuple[str, str]]) -> str:
-    parser = _whole(verb)
+    parser = _build_full_parser(verb)
     parts = [f"### `dray {verb}`\n", *(f"{text}\n" for text in paragraphs_of(verb))]
     if parser.actions is None:
         return "\n".join([*parts, *_details(verb, parser, shared)])

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Iterator
 from typing import Any, Final
 
-from dray.cli.app import GROUPS, _whole
+from dray.cli.app import GROUPS, _build_full_parser
 from dray.cli.command_line.examples import format_examples
 from dray.cli.exit_status import ExitCode
 from tests.manual.commands import _COMMON, _lines, _name, _text, _usage, paragraphs_of
@@ -80,14 +80,14 @@ def page() -> str:
 
 
 def _common() -> Iterator[tuple[str, str]]:
-    parser = _whole("version")
+    parser = _build_full_parser("version")
     for action in parser._actions:
         if _COMMON & set(action.option_strings) and "-h" not in action.option_strings:
             yield _name(action), _text(parser, action)
 
 
 def _command(verb: str) -> str:
-    parser = _whole(verb)
+    parser = _build_full_parser(verb)
     own_actions: list[Any] = parser._actions
     actions = [each for each in own_actions if isinstance(each, argparse._SubParsersAction)]
     usage = " ACTION" if actions else _usage(parser)

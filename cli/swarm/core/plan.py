@@ -19,7 +19,7 @@ __all__ = [
     "ServiceMigration",
     "StackMigration",
     "WrittenStack",
-    "ended_services",
+    "completed_services",
     "plan_migration",
 ]
 
@@ -101,12 +101,12 @@ class Plan:
     def plain(self) -> object:
         """Return the plan as JSON values."""
         return {
-            "machines": [_plain_machine(machine) for machine in self.machines],
-            "steps": [[_plain_stack(stack) for stack in step] for step in self.steps],
+            "machines": [_host_to_json(machine) for machine in self.machines],
+            "steps": [[_stack_to_json(stack) for stack in step] for step in self.steps],
         }
 
 
-def _plain_machine(machine: SwarmNode) -> Json:
+def _host_to_json(machine: SwarmNode) -> Json:
     availability = machine.availability
     return {
         "name": machine.name,
@@ -117,7 +117,7 @@ def _plain_machine(machine: SwarmNode) -> Json:
     }
 
 
-def _plain_stack(stack: StackMigration) -> Json:
+def _stack_to_json(stack: StackMigration) -> Json:
     return {
         "stack": stack.stack,
         "project": stack.project,
@@ -142,7 +142,7 @@ def _plain_stack(stack: StackMigration) -> Json:
 # --- services ---
 
 
-def ended_services(stack: Stack, listing: SwarmSnapshot) -> frozenset[str]:
+def completed_services(stack: Stack, listing: SwarmSnapshot) -> frozenset[str]:
     """Return the services that have completed: jobs, and others that are not restarted."""
     return frozenset(
         name
@@ -312,7 +312,7 @@ def plan_migration(
 def _plan_stack(
     stack: Stack, listing: SwarmSnapshot, names: Mapping[str, str], written: WrittenStack
 ) -> StackMigration:
-    ended = ended_services(stack, listing)
+    ended = completed_services(stack, listing)
     services, notes, problems = [], [], list(written.problems)
     for name, service in stack.services.items():
         has_ended = name in ended

@@ -108,10 +108,10 @@ class ClusterState:
             is_observed or not self._is_observed or now_s - self._last_current_s > STALE_STATE_TTL_S
         )
 
-    def lose(self, why: str, now_s: float) -> None:
+    def mark_disconnected(self, reason: str, now_s: float) -> None:
         """Record that the connection broke; the next response clears that."""
         self._disconnected_at_s = self._disconnected_at_s if self._lost else now_s
-        self._lost = why
+        self._lost = reason
 
     def staleness_warning(self, now_s: float) -> str:
         """Return why what is shown may be out of date; empty: it is not."""

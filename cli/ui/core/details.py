@@ -15,7 +15,7 @@ from dray.cli.ui.core.lists import (
 from dray.cli.ui.core.locations import PageKind
 from dray.cli.ui.core.spans import Line, Span, Tone, wrap_words
 from dray.cli.ui.core.usage import sparkline
-from dray.cli.views.jobs import job_lines, plain_job
+from dray.cli.views.jobs import job_lines, job_to_json
 from dray.cli.views.text import (
     bytes_text,
     enum_name,
@@ -189,8 +189,8 @@ def _describe_project(project: Project, objects: ClusterObjects) -> _TonedLines:
         if service.record.project == project.name:
             text, tone = service_state(service)
             if tone not in (Tone.GOOD, Tone.DIM):
-                why = f": {service.problems[0]}" if service.problems else ""
-                texts.append((f"{service.record.spec.name} {text}{why}", tone))
+                reason = f": {service.problems[0]}" if service.problems else ""
+                texts.append((f"{service.record.spec.name} {text}{reason}", tone))
     if project.ports:
         texts.append((f"ports {ports_text(project.ports)}", Tone.DIM))
     return texts
@@ -269,9 +269,9 @@ def copyable_values(entry: Entry) -> list[tuple[str, str]]:
         case Node() as node:
             plain = _first_row(NodesView([node]).plain())
         case Service() as service:
-            plain = _plain_service(service)
+            plain = _service_to_json(service)
         case Job() as job:
-            plain = dict(plain_job(job))
+            plain = dict(job_to_json(job))
         case Project() as project:
             plain = _first_row(ProjectsView([project], 0.0).plain())
         case PlacedImage() as placed:
@@ -285,7 +285,7 @@ def copyable_values(entry: Entry) -> list[tuple[str, str]]:
     return [(name, text) for name, text in _flatten("", plain) if text]
 
 
-def _plain_service(service: Service) -> dict[Any, Any]:
+def _service_to_json(service: Service) -> dict[Any, Any]:
     record = service.record
     return {
         "project": record.project,

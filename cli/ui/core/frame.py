@@ -72,7 +72,7 @@ def render_frame(session: Session, width: int, height: int, now_s: float) -> lis
         body = _page_lines(session, width, body_height - len(confirmation), now_s) + confirmation
     else:
         body = _page_with_details(session, width, body_height, now_s)
-    around = [line.fitted(width) for line in (*header, *footer)]
+    around = [line.fit_to_width(width) for line in (*header, *footer)]
     return [*around[: len(header)], *body, *around[len(header) :]][:height]
 
 
@@ -340,7 +340,7 @@ def _page_lines(session: Session, width: int, height: int, now_s: float) -> list
     elif not session.cluster.is_known or page.is_loading:
         lines = [Line(), single_span_line("   waiting for the cluster …", width, Tone.DIM)]
     lines += [Line()] * (height - len(lines))
-    return [line.fitted(width) for line in lines[:height]]
+    return [line.fit_to_width(width) for line in lines[:height]]
 
 
 def _text_page_lines(page: TextPage, width: int, height: int) -> list[Line]:
@@ -457,7 +457,7 @@ def _list_page_lines(page: ListPage, width: int, height: int, now_s: float) -> l
             text = fit(texts[number], size, is_right=column.is_number)
             spans += [Span(text, column.tone(entry)), Span(GAP)]
         spans.pop()
-        line = Line(tuple(spans), at).fitted(width)
+        line = Line(tuple(spans), at).fit_to_width(width)
         lines.append(line._replace(selected=len(line.spans)) if at == page.at else line)
     return lines
 

@@ -114,7 +114,7 @@ class Line(NamedTuple):
         """The line without tones."""
         return "".join(span.text for span in self.spans)
 
-    def fitted(self, width: int) -> Line:
+    def fit_to_width(self, width: int) -> Line:
         """Pad or truncate the line to exactly `width` columns."""
         space = width - sum(display_width(span.text) for span in self.spans)
         if space >= 0:

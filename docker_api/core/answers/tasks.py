@@ -113,19 +113,19 @@ def task_entry(task: Task, of: TaskContext) -> Entry:
     spec, slot = of.own.spec, task.slot
     api_id, is_global = task_id(task), spec.mode.kind in GLOBAL_KINDS
     state, desired_state = _state(task), _desired_state(task, is_job=spec.mode.kind in JOB_KINDS)
-    began_s = of.own.created_unix_s
+    started_s = of.own.created_unix_s
     if task.observed is not None:
-        began_s = task.observed.started_unix_s or task.observed.since_unix_s or began_s
+        started_s = task.observed.started_unix_s or task.observed.since_unix_s or started_s
     since_s = task.observed.since_unix_s if task.observed else 0
     json: Json = {
         "ID": api_id,
         "Version": {"Index": of.own.revision},
-        "CreatedAt": timestamp(began_s),
-        "UpdatedAt": timestamp(since_s or began_s),
+        "CreatedAt": timestamp(started_s),
+        "UpdatedAt": timestamp(since_s or started_s),
         "Labels": {},
         "Spec": of.template,
         "ServiceID": service_id(slot.project, slot.service),
-        "Status": _status(task, state, of, since_s or began_s),
+        "Status": _status(task, state, of, since_s or started_s),
         "DesiredState": desired_state,
     }
     if not is_global:

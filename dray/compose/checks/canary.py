@@ -25,8 +25,8 @@ def canary_problems(service: ServiceSpec) -> Iterator[tuple[tuple[str, ...], str
         yield (key,), "only replicated services can be updated this way", "remove it"
     elif service.dray.singleton:
         yield (key,), "a singleton never runs two revisions at once", "remove one of them"
-    elif why := stop_first_reason(service):
-        yield (key,), f"two revisions cannot run side by side: {why}", "remove one of them"
+    elif reason := stop_first_reason(service):
+        yield (key,), f"two revisions cannot run side by side: {reason}", "remove one of them"
     if len(canary.steps) > STEPS_MAX:
         yield (key, "steps"), f"has {len(canary.steps)} entries; the limit is {STEPS_MAX}", ""
     elif any(one >= other for one, other in pairwise((0, *canary.steps, 101))):

@@ -47,7 +47,7 @@ _File: TypeAlias = ConfigSpec | SecretSpec
 
 def placeholder_mistakes(project: ProjectSpec) -> Iterator[tuple[Path, TemplateProblem]]:
     """Yield the first placeholder error of each path in the project."""
-    mistakes: TemplateProblems = {}
+    errors: TemplateProblems = {}
     volumes = {volume.key: volume for volume in project.volumes}
     files: dict[tuple[str, str], _File] = {
         **{("configs", config.key): config for config in project.configs},
@@ -59,29 +59,27 @@ def placeholder_mistakes(project: ProjectSpec) -> Iterator[tuple[Path, TemplateP
         mounted = _mounted_volumes(container, volumes)
         templates = [key for key in _files(container) if _is_file_template(files.get(key))]
         if not container.placeholders:
-            mistakes |= _check_unflagged(service, mounted, templates)
+            errors |= _check_unflagged(service, mounted, templates)
             continue
         for values in _sample_tasks(project.name, service):
             local: TemplateProblems = {}
             filled = fill_container(container, values, local)
-            _add_mistakes(mistakes, ("services", service.name), local)
+            _add_mistakes(errors, ("services", service.name), local)
             for volume in mounted:
                 local = {}
                 fill_volume(volume, values, local)
-                _add_mistakes(mistakes, ("volumes", volume.key), local)
+                _add_mistakes(errors, ("volumes", volume.key), local)
             for path in templates:
                 tried += _COST_PER_FILE + len(files[path].content)
                 if tried <= _EXPANSION_BUDGET:
-                    _add_mistakes(
-                        mistakes, path, _check_content(files[path], files, filled, values)
-                    )
-    yield from mistakes.items()
+                    _add_mistakes(errors, path, _check_content(files[path], files, filled, values))
+    yield from errors.items()
 
 
-def _add_mistakes(mistakes: TemplateProblems, above: Path, local: TemplateProblems) -> None:
+def _add_mistakes(errors: TemplateProblems, above: Path, local: TemplateProblems) -> None:
     """Add errors below a path prefix, keeping the first error of each path."""
-    for path, mistake in local.items():
-        mistakes.setdefault((*above, *path), mistake)
+    for path, error in local.items():
+        errors.setdefault((*above, *path), error)
 
 
 def _mounted_volumes(

@@ -75,7 +75,7 @@ class _ExtendsResolver:
         base = self._resolve_base(source, service, name, reference, file, trail)
         service.drop("extends")
         if base is None:
-            self._session.problems.doubt(("services", name))
+            self._session.problems.mark_incomplete(("services", name))
             return service
         mark = service.mark_of("extends")
         self._session.spend(size_of(base), mark, ("services", name, "extends"), length_of(base))
@@ -131,7 +131,7 @@ class _ExtendsResolver:
         extended: Keys = ("services", reference)
         is_whole = problems.is_whole(extended) and not problems.is_lost(extended)
         if other.is_partial or not is_whole:
-            problems.doubt(("services", name))
+            problems.mark_incomplete(("services", name))
         return base
 
     def _load_source(self, path: str, service: Map, where: Keys) -> Source:

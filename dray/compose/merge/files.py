@@ -148,7 +148,7 @@ def _include(session: Session, root: Map, file: _File) -> None:
 def _mark_sections_incomplete(session: Session) -> None:
     """Note that anything may be defined in a file that cannot be included."""
     for section in _IMPORTED:
-        session.problems.doubt((section,))
+        session.problems.mark_incomplete((section,))
 
 
 def _load_included(

@@ -168,7 +168,7 @@ class Problems:
         if len(self._unpruned) > _REFUSED_MAX or len(self._rejected) > _REFUSED_MAX:
             self._is_full = True
 
-    def doubt(self, path: Keys) -> None:
+    def mark_incomplete(self, path: Keys) -> None:
         """Mark a path as possibly incomplete, so that nothing below it is reported as missing."""
         self._incomplete.add(self._original_path(path))
 

@@ -136,12 +136,12 @@ def _dropped_warnings(sheet: ConversionState, dropped: list[Finding]) -> list[Pr
 def _forced_stop_first_warnings(sheet: ConversionState, project: ProjectSpec) -> Iterator[Problem]:
     """Yield each `order: start-first` of a service whose old task has to stop first."""
     for service in project.services:
-        why = stop_first_reason(service)
+        reason = stop_first_reason(service)
         orders = {"update_config": service.update.order, "rollback_config": service.rollback.order}
         for key, order in orders.items():
-            if why and order is UpdateOrder.START_FIRST:
+            if reason and order is UpdateOrder.START_FIRST:
                 path = ("services", service.name, "deploy", key, "order")
-                yield sheet.finding(path, f"the old task stops first: {why}")
+                yield sheet.finding(path, f"the old task stops first: {reason}")
 
 
 def _data_risk_warnings(sheet: ConversionState, project: ProjectSpec) -> Iterator[Problem]:

@@ -243,8 +243,8 @@ def restart(
     endless = (RestartCondition.ANY, RestartCondition.UNLESS_STOPPED)
     if is_job and policy.condition in endless:
         source = place.at("condition") if place.is_given else service.at("restart")
-        why = f", and {awaited_by} waits for this one to complete" if awaited_by else ""
-        source.ignore(f"a job runs again only after a failure{why}")
+        reason = f", and {awaited_by} waits for this one to complete" if awaited_by else ""
+        source.ignore(f"a job runs again only after a failure{reason}")
         policy = replace(policy, condition=RestartCondition.ON_FAILURE)
     return policy
 

@@ -89,8 +89,10 @@ def links(place: ConfigCursor) -> tuple[Link, ...]:
 
 def ports(service: ConfigCursor) -> tuple[PublishedPort, ...]:
     """Return the published ports in the file's order; none with `network_mode: host` or `none`."""
-    if service.at("ports").value and (why := _UNPUBLISHED.get(service.at("network_mode").text())):
-        service.at("ports").ignore(why)
+    if service.at("ports").value and (
+        reason := _UNPUBLISHED.get(service.at("network_mode").text())
+    ):
+        service.at("ports").ignore(reason)
         return ()
     parsed = [_convert_port(item) for item in service.at("ports").items()]
     return tuple(port for port in parsed if port is not None)

@@ -164,9 +164,9 @@ def _report_unknown_key(
     hint = f"did you mean {meant!r}?" if meant else _misplaced_key_hint(key, path)
     if meant:
         if meant not in value:
-            problems.doubt((*path, meant))
+            problems.mark_incomplete((*path, meant))
     elif len(path) > 2:
-        problems.doubt(path)  # the key may stand for any that is missing
+        problems.mark_incomplete(path)  # the key may stand for any that is missing
     problems.add(value.key_mark(key), (*path, key), "is not a known key", hint)
 
 

@@ -25,7 +25,13 @@ from dray.node.runtime.interface import (
     VolumeRequest,
 )
 
-__all__ = ["anonymous_targets", "inherited", "labels_after_use", "new_volume", "with_volumes"]
+__all__ = [
+    "anonymous_targets",
+    "find_inherited_volume",
+    "labels_after_use",
+    "new_volume",
+    "with_volumes",
+]
 
 
 def anonymous_targets(
@@ -44,7 +50,7 @@ def anonymous_targets(
     return sorted(own | (declared - taken))
 
 
-def inherited(work: AttemptSpec, target: str, volumes: Iterable[Volume]) -> str:
+def find_inherited_volume(work: AttemptSpec, target: str, volumes: Iterable[Volume]) -> str:
     """Return the name of the volume that the slot used last at a path; empty: there is none.
 
     A global service has one task on a node, whatever the number of its slot.

@@ -51,16 +51,16 @@ def with_placeholders(work: AttemptSpec, values: Placeholders) -> AttemptSpec | 
     template = work.entry.template
     if not template.container.placeholders:
         return work
-    mistakes: TemplateProblems = {}
-    container = fill_container(template.container, values, mistakes)
+    errors: TemplateProblems = {}
+    container = fill_container(template.container, values, errors)
     mounted = {mount.source for mount in container.mounts}
     volumes = tuple(
-        fill_volume(volume, values, mistakes) if volume.key in mounted else volume
+        fill_volume(volume, values, errors) if volume.key in mounted else volume
         for volume in work.parts.volumes
     )
-    if mistakes:
-        path, mistake = next(iter(mistakes.items()))
-        return Refused(Refusal.INVALID, f"{'.'.join(map(str, path))}: {mistake}")
+    if errors:
+        path, error = next(iter(errors.items()))
+        return Refused(Refusal.INVALID, f"{'.'.join(map(str, path))}: {error}")
     creatable = frozenset(work.parts.creatable_volumes)
     creatable_here = {
         filled.name

@@ -30,7 +30,7 @@ from dray.node.agent.disk.disk_format import (
 )
 from dray.node.interfaces import NetworkConfig
 
-__all__ = ["Disk", "own_node_id"]
+__all__ = ["Disk", "load_or_create_node_id"]
 
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 _Value = TypeVar("_Value")
@@ -48,9 +48,9 @@ class Disk:
     the engine shows what runs, and the leader sends the rest again.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, directory: Path) -> None:
         """Set the directory; nothing is read or created yet."""
-        self.folder = folder
+        self.folder = directory
         self._lock = -1
         self._problems: list[str] = []
 
@@ -165,7 +165,7 @@ class Disk:
         self._problems.append(f"{path}: {error.message}; renamed to {aside.name}")
 
 
-def own_node_id(folder: Path, unix_s: float) -> NodeId:
+def load_or_create_node_id(directory: Path, unix_s: float) -> NodeId:
     """Return this host's node id, generating one if it has none yet.
 
     This also works while the daemon is running.
@@ -173,10 +173,10 @@ def own_node_id(folder: Path, unix_s: float) -> NodeId:
     Raises:
         DrayError: The directory cannot be read or written.
     """
-    data = read_file(folder / "identity.json")
+    data = read_file(directory / "identity.json")
     if data is not None:
         return unpack_identity(data).node_id
-    disk = Disk(folder)
+    disk = Disk(directory)
     try:
         return disk.open(RandomIds(secrets.randbits).new, unix_s).node_id
     finally:

@@ -54,9 +54,9 @@ class RetainedLog:
 class JobLogStore:
     """The job logs that the node retains."""
 
-    def __init__(self, folder: Path, runtime: Runtime) -> None:
+    def __init__(self, directory: Path, runtime: Runtime) -> None:
         """Set the directory; it is created with the first file."""
-        self._directory = folder
+        self._directory = directory
         self._runtime = runtime
 
     async def keep(self, slot: SlotKey, task_id: TaskId, attempt: int, container_id: str) -> None:
@@ -91,7 +91,7 @@ class JobLogStore:
 
     async def found(self) -> list[RetainedLog]:
         """Return all retained logs."""
-        return await asyncio.to_thread(self._found)
+        return await asyncio.to_thread(self._list_outputs)
 
     async def logs(self, kept: RetainedLog, query: LogQuery) -> AsyncGenerator[LogChunk, None]:
         """Read a kept output as `Runtime.logs` reads a container's."""
@@ -122,7 +122,9 @@ class JobLogStore:
         """Remove what is beyond the limits."""
         counts: Counter[tuple[str, str]] = Counter()
         size_bytes = 0
-        newest_first = sorted(self._found(), key=lambda output: output.written_unix_s, reverse=True)
+        newest_first = sorted(
+            self._list_outputs(), key=lambda output: output.written_unix_s, reverse=True
+        )
         for number, kept in enumerate(newest_first, start=1):
             job = (kept.slot.project, job_of_run(kept.slot.service) or kept.slot.service)
             counts[job] += 1
@@ -132,7 +134,7 @@ class JobLogStore:
                 with contextlib.suppress(OSError):
                     kept.path.unlink()
 
-    def _found(self) -> list[RetainedLog]:
+    def _list_outputs(self) -> list[RetainedLog]:
         outputs = []
         with contextlib.suppress(OSError):  # the folder is not there yet
             for entry in os.scandir(self._directory):

@@ -51,7 +51,7 @@ from dray.node.runtime.interface import (
     LogStream,
     Runtime,
 )
-from dray.node.volumes.spool import spooled
+from dray.node.volumes.spool import spool_chunks
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.node_messages import MembersQuery, OpenRelay
 from dray.tls import client_channel
@@ -452,7 +452,7 @@ class _Relay:
             return
         async with (
             self._open_copy_target(options) as (container_id, path),
-            spooled(self._receive_archive(), self._parts.agent.directory) as archive,
+            spool_chunks(self._receive_archive(), self._parts.agent.directory) as archive,
         ):
             await self._parts.runtime.write_archive(container_id, path, archive)
 

@@ -100,7 +100,7 @@ class Reports:
                 self._pulls,
                 self._orphans,
                 self._usage,
-                self._answered,
+                self._next_requests,
                 self._send_faults,
                 self._evidence,
                 self._volumes,
@@ -182,7 +182,7 @@ class Reports:
             tasks_sent, node_sent, capacity_sent = tasks, node, capacity
             await self._clock.sleep(USAGE_EVERY_S)
 
-    async def _answered(self, send: Send) -> None:
+    async def _next_requests(self, send: Send) -> None:
         sent: Sequence[RouteRequests] | None = None
         while True:
             now = self._requests()

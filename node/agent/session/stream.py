@@ -264,7 +264,7 @@ class Session:
         except TimeoutError:
             return _Disconnect(reason="it does not answer")
         except asyncio.CancelledError:
-            await self._say_goodbye()
+            await self._announce_restart()
             raise
         except InvalidRequest as error:
             return _Disconnect(
@@ -440,7 +440,7 @@ class Session:
                 if failover.done() and not reading.done():
                     return _Disconnect(next=failover.result(), reason="its host is silent")
                 if reporting.done() and not reading.done():
-                    return _Disconnect(reason=_why(reporting))
+                    return _Disconnect(reason=_disconnect_reason(reporting))
                 if self._unsaved is not None and not reading.done():
                     await self._on_assignment(self._unsaved)
                     continue
@@ -632,7 +632,7 @@ class Session:
                 while self.connection is None and not self._is_leaving:
                     await self._parts.clock.sleep(LEADER_POLL_INTERVAL_S)
 
-    async def _say_goodbye(self) -> None:
+    async def _announce_restart(self) -> None:
         """Announce that the daemon restarts, and wait for the leader to end the stream."""
         if self.connection is None or self._call is None or self._is_leaving:
             return
@@ -704,7 +704,7 @@ def _format_epoch(epoch: Epoch) -> str:
     return f"{epoch.generation}/{epoch.create_revision}"
 
 
-def _why(task: asyncio.Task[None]) -> str:
+def _disconnect_reason(task: asyncio.Task[None]) -> str:
     """Return why the reports ended; a bug is raised, for the supervisor."""
     error = task.exception()
     while isinstance(error, BaseExceptionGroup):

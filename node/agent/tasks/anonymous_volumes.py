@@ -17,7 +17,7 @@ from dray.model import SlotKey, string_map
 from dray.names import TaskId
 from dray.node.agent.core.anonymous_volumes import (
     anonymous_targets,
-    inherited,
+    find_inherited_volume,
     labels_after_use,
     new_volume,
 )
@@ -115,7 +115,7 @@ class AnonymousVolumes:
         volumes = await self._runtime.volumes((LABEL_VOLUME_CLUSTER, work.cluster_id))
         names, remark = {}, ""
         for target in targets:
-            name = inherited(work, target, volumes)
+            name = find_inherited_volume(work, target, volumes)
             if not name or writers:
                 request = new_volume(work, target)
                 if (refused := await self._runtime.ensure_volume(request)) is not None:

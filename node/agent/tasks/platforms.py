@@ -34,7 +34,7 @@ class Platforms:
         self._node = ""
         self._foreign: dict[str, str] = {}
 
-    async def of_node(self) -> str:
+    async def node_platform(self) -> str:
         """Return the node's own platform, such as "linux/amd64"."""
         if not self._node:
             engine = await self._runtime.info()
@@ -47,7 +47,7 @@ class Platforms:
         An image of another platform is tried if the user asked for it with `platform:`, or if an
         emulator may run it.
         """
-        if not is_foreign(pulled.platform, await self.of_node()):
+        if not is_foreign(pulled.platform, await self.node_platform()):
             return None
         self._foreign[pulled.image_digest] = pulled.platform
         if len(self._foreign) > _FOREIGN_IMAGES_MAX:
@@ -68,14 +68,14 @@ class Platforms:
         return f"image is {platform}, node is {self._node}" if platform else ""
 
 
-def read_emulated(folder: Path = BINFMT_DIRECTORY) -> frozenset[str] | None:
+def read_emulated(directory: Path = BINFMT_DIRECTORY) -> frozenset[str] | None:
     """Return the architectures that the kernel emulates; None: it does not say. Blocks."""
     try:
-        if not (folder / "register").exists():
+        if not (directory / "register").exists():
             return None  # not mounted here; there may be emulators all the same
         return architectures(
             path.read_text(encoding="ascii", errors="replace")[:_HANDLER_BYTES_MAX]
-            for path in folder.iterdir()
+            for path in directory.iterdir()
             if path.name not in ("register", "status")
         )
     except OSError:

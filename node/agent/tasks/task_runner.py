@@ -180,7 +180,9 @@ class TaskRunner:
             case CommandKind.PULL:
                 return await self._pull(work)
             case CommandKind.CREATE:
-                await self._tasks.flushed()  # the attempt's number, before its container exists
+                await (
+                    self._tasks.wait_flushed()
+                )  # the attempt's number, before its container exists
                 # Usually already gone: `Agent.attempt_ended` removes it in the background.
                 await self._steps.remove_outdated(replace(work, attempt=work.attempt - 1))
                 return await self._steps.create(work)
@@ -215,7 +217,7 @@ class TaskRunner:
             finally:
                 self._scope = None
         try:
-            await self._tasks.flushed()
+            await self._tasks.wait_flushed()
             await self._steps.forget(self._context.work(state), state)
         except DrayError as error:
             if not error.retryable:

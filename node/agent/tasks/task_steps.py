@@ -244,7 +244,7 @@ class Steps:
             former: The previous attempt's container; empty if there is none. It is not looked up
                 here, because the engine does not respond about a container while cleaning it up.
         """
-        values = placeholders(work, await self._platforms.of_node())
+        values = placeholders(work, await self._platforms.node_platform())
         filled = with_placeholders(work, values)
         if isinstance(filled, Refused):
             return StepRefused(filled)

@@ -283,7 +283,7 @@ class TaskTable:
             number = await self.changed.wait(number)
             await asyncio.sleep(_WRITE_DEBOUNCE_S)
             try:
-                await self.flushed()
+                await self.wait_flushed()
             except DrayError as error:
                 if not error.retryable:
                     raise
@@ -291,7 +291,7 @@ class TaskTable:
                 await self._clock.sleep(_WRITE_RETRY_S)
                 number = -1
 
-    async def flushed(self) -> None:
+    async def wait_flushed(self) -> None:
         """Return once all changes so far are on the disk. Callers at the same time share a write.
 
         Raises:
@@ -352,12 +352,12 @@ class TaskTable:
 
 
 def _mark_unsaved(
-    persisted: Mapping[TaskId, AttemptReport], now: Mapping[TaskId, AttemptReport], why: str
+    persisted: Mapping[TaskId, AttemptReport], now: Mapping[TaskId, AttemptReport], reason: str
 ) -> dict[TaskId, AttemptReport]:
     """Return the reports while writing fails: the stored states, with the error as the reason."""
     reports = {}
     for task_id, before in persisted.items():
         after = now.get(task_id)
         is_new = after is not None and (after.attempt, after.state) > (before.attempt, before.state)
-        reports[task_id] = replace(before, reason=why[:REASON_LENGTH_MAX]) if is_new else before
+        reports[task_id] = replace(before, reason=reason[:REASON_LENGTH_MAX]) if is_new else before
     return reports

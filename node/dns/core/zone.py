@@ -32,7 +32,13 @@ from typing import Final, TypeAlias
 
 from dray.model import EndpointView, FactView, Member, MemberState, ServiceKey
 from dray.names import NodeId, dns_label
-from dray.node.core.usable_endpoints import Selection, Standing, select, standing, weighted
+from dray.node.core.usable_endpoints import (
+    EndpointStatus,
+    Selection,
+    classify_endpoint,
+    repeat_by_weight,
+    select,
+)
 from dray.node.dns.core.index import Entry, Index, address_key, alias_key, entry_of, name_key
 from dray.node.dns.core.names import (
     NODE,
@@ -283,18 +289,18 @@ class Zone:
         keys = set(before.keys()) if before is not None else set()
         if entry is not None:
             keys.update(entry.keys())
-        clients = self._askers(entry) if entry is not None else {}
+        clients = self._build_clients(entry) if entry is not None else {}
         old = self._local_clients.pop(service, {})
         if clients:
             self._local_clients[service] = clients
         return keys, clients != old
 
-    def _askers(self, entry: Entry) -> dict[str, DnsClient]:
+    def _build_clients(self, entry: Entry) -> dict[str, DnsClient]:
         clients: dict[str, DnsClient] = {}
         for view in entry.endpoints:
             # With host networking an endpoint shares the host's address with other clients.
             if view.node_id == self._node_id and view.endpoint.networks:
-                asker = _asker(entry.key.project, view.endpoint.networks)
+                asker = _intern_client(entry.key.project, view.endpoint.networks)
                 for address in (view.endpoint.address, view.endpoint.address6):
                     if address:
                         clients[address] = asker
@@ -427,7 +433,7 @@ def _rank(member: Member) -> tuple[bool, int]:
 
 
 @functools.lru_cache(CLIENT_IDENTITIES_MAX)
-def _asker(project: str, networks: tuple[str, ...]) -> DnsClient:
+def _intern_client(project: str, networks: tuple[str, ...]) -> DnsClient:
     """Return the interned identity of a container on these networks."""
     return DnsClient(project, frozenset(networks))
 
@@ -495,8 +501,10 @@ def _service_result(
     ]
     addresses: list[str] = []
     for match in considered:
-        addresses += [match.vip] if match.vip else _addresses(weighted(match.selection.used))
-    return _found(keys, addresses, considered)
+        addresses += (
+            [match.vip] if match.vip else _addresses(repeat_by_weight(match.selection.used))
+        )
+    return _lookup_result(keys, addresses, considered)
 
 
 def _tasks_result(
@@ -508,8 +516,10 @@ def _tasks_result(
         )
         for entry in entries
     ]
-    addresses = [a for match in considered for a in _addresses(weighted(match.selection.used))]
-    found = _found(keys, addresses, considered)
+    addresses = [
+        a for match in considered for a in _addresses(repeat_by_weight(match.selection.used))
+    ]
+    found = _lookup_result(keys, addresses, considered)
     if asker == HOST_CLIENT and found.turns:
         return dataclasses.replace(found, addresses=found.turns, turns=())
     return found
@@ -535,13 +545,16 @@ def _slot_result(
     if not considered:
         return LookupResult(frozenset(keys), exists=False)
     addresses = [a for match in considered for a in _addresses(match.selection.used)]
-    return _found(keys, addresses, considered)
+    return _lookup_result(keys, addresses, considered)
 
 
 def _drop_if_node_lost(slot_selection: Selection, service_selection: Selection) -> Selection:
     """Return what is served of a slot: nothing on a dead node while others are served."""
-    is_lost = bool(slot_selection.used) and standing(slot_selection.used[0])[0] is Standing.LOST
-    if not is_lost or standing(service_selection.used[0])[0] is Standing.LOST:
+    is_lost = (
+        bool(slot_selection.used)
+        and classify_endpoint(slot_selection.used[0])[0] is EndpointStatus.LOST
+    )
+    if not is_lost or classify_endpoint(service_selection.used[0])[0] is EndpointStatus.LOST:
         return slot_selection
     judged = tuple(
         dataclasses.replace(judgement, is_used=False) for judgement in slot_selection.judged
@@ -572,7 +585,9 @@ def _srv_result(
     )
 
 
-def _found(keys: set[str], addresses: list[str], considered: list[ServiceMatch]) -> LookupResult:
+def _lookup_result(
+    keys: set[str], addresses: list[str], considered: list[ServiceMatch]
+) -> LookupResult:
     unique = tuple(dict.fromkeys(addresses))
     has_shares = any(
         view.endpoint.share is not None for match in considered for view in match.selection.used

@@ -127,7 +127,7 @@ class Outbox:
         sender = self.identity.sender(self.me().incarnation)
         return encode(self.tag, sender, self.store.digest, message, items)
 
-    def room_bytes(self) -> int:
+    def payload_bytes_max(self) -> int:
         """Return how many bytes of items fit a datagram that carries nothing else."""
         return DATAGRAM_BYTES_MAX - len(self.compose(Gossip()))
 

@@ -213,7 +213,7 @@ class SwimCore:
 
     def neighbour(self) -> Member | None:
         """Return the next living member on the ring of ids; None: there is none."""
-        return next(self._roster.living_from(self._identity.node_id), None)
+        return next(self._roster.alive_from(self._identity.node_id), None)
 
     @property
     def digest(self) -> int:
@@ -429,7 +429,7 @@ class SwimCore:
         member = self._store.member(sender.node_id)
         if member is not None and member.state not in (MemberState.ALIVE, MemberState.LEFT):
             self._out.send(source, Gossip(), (encode_rumour(rumour_of(member)),))
-            self._suspicions.heard_stalled(member, now_s)
+            self._suspicions.record_stalled_contact(member, now_s)
 
     def _record_contact(self, sender: Sender, known: Member | None, now_s: float) -> Member | None:
         """Note that a sender was heard, and return it as a member; None: it is to be ignored."""
@@ -581,7 +581,7 @@ class SwimCore:
         if fact is None:
             return
         if fact.key.node_id == self._identity.node_id:
-            defence = self._own_facts.defend(fact, now_s)
+            defence = self._own_facts.override_stale_fact(fact, now_s)
             if defence is not None:
                 self._broadcast(defence)
         elif self._store.merge(fact, now_s) is MergeResult.TAKEN:

@@ -224,7 +224,7 @@ class Driver:
         self.traffic.late_s = max(self.traffic.late_s, late_s)
         if late_s > LAG_THRESHOLD_S:
             self.handle(LoopLagged(late_s))
-        if (silent := self._pulse.beat(self._core.neighbour())) is not None:
+        if (silent := self._pulse.send_next_echo(self._core.neighbour())) is not None:
             self.handle(EchoRepliesStopped(silent))
         self._ticks += 1
         if self._ticks % CLOCK_TICKS == 0:

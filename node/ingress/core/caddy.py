@@ -57,13 +57,13 @@ class _ProxySettings:
 
 
 def caddy_config(
-    told: IngressConfig, folder: str, resolver: str, *, keeps_streams: bool = False
+    told: IngressConfig, directory: str, resolver: str, *, keeps_streams: bool = False
 ) -> Json:
     """Return the Caddy configuration of a node's proxy.
 
     Args:
         told: The ingress configuration from the leader.
-        folder: The directory of the proxy's admin socket, as the proxy sees it.
+        directory: The directory of the proxy's admin socket, as the proxy sees it.
         resolver: Address of the node's DNS server.
         keeps_streams: Keep WebSockets open across reloads. Caddy 2.6 rejects that.
     """
@@ -99,16 +99,16 @@ def caddy_config(
     tls: Json = {"certificates": {"load_pem": pairs}, "disable_ocsp_stapling": True}
     return {
         "admin": {
-            "listen": f"unix/{folder}/{SOCKET}",
+            "listen": f"unix/{directory}/{SOCKET}",
             "origins": [HOST_HEADER],
             "config": {"persist": False},
         },
-        "logging": {"logs": _logs(folder, has_access_log=told.has_access_log)},
+        "logging": {"logs": _logs(directory, has_access_log=told.has_access_log)},
         "apps": {"http": {"servers": servers}, "tls": tls},
     }
 
 
-def _logs(folder: str, *, has_access_log: bool) -> Json:
+def _logs(directory: str, *, has_access_log: bool) -> Json:
     """Return the proxy's logs: sampled requests, warnings and, optionally, an access log.
 
     Caddy 2.6 writes each request out for every log that has anything of its server, be it only
@@ -122,7 +122,7 @@ def _logs(folder: str, *, has_access_log: bool) -> Json:
         "sampling": {"interval": 10**9, "first": SAMPLED_FROM, "thereafter": SAMPLE_EVERY},
         "writer": {
             "output": "file",
-            "filename": f"{folder}/{REQUESTS}",
+            "filename": f"{directory}/{REQUESTS}",
             "roll_size_mb": 1,
             "roll_keep": 1,
             "roll_gzip": False,

@@ -24,7 +24,7 @@ from dray.node.network.core.observed import ObservedNetwork
 from dray.node.network.core.steps import Step, StepKind
 from dray.node.network.core.table.ruleset import BRIDGE, TUNNEL, Layout
 
-__all__ = ["DOCKER_RAW", "DOCKER_TABLE", "accept_steps", "own_accepts", "own_handles"]
+__all__ = ["DOCKER_RAW", "DOCKER_TABLE", "accept_steps", "find_dray_handles", "find_dray_rules"]
 
 DOCKER_TABLE: Final = "docker-bridges"  # of Docker's nftables backend
 DOCKER_RAW: Final = "raw-PREROUTING"
@@ -101,11 +101,11 @@ def _rules_before(rules: Sequence[str], end: str) -> Sequence[str]:
     return rules[:at]
 
 
-def own_accepts(rules: Iterable[str]) -> list[str]:
+def find_dray_rules(rules: Iterable[str]) -> list[str]:
     """Return dray's own rules among iptables rules; see `ObservedNetwork`."""
     return [rule for rule in rules if _DRAY_RULE.fullmatch(rule)]
 
 
-def own_handles(listing: str) -> list[int]:
+def find_dray_handles(listing: str) -> list[int]:
     """Return the handles of dray's rules in `DOCKER_RAW`, as `nft -a list chain` printed it."""
     return [int(match[1]) for match in _DRAY_RULE_HANDLE.finditer(listing)]

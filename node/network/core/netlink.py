@@ -10,7 +10,7 @@ __all__ = [
     "ACK",
     "ATTRIBUTE",
     "HEADER",
-    "aligned",
+    "aligned_length",
     "attributes",
     "error_number",
     "messages",
@@ -38,7 +38,7 @@ def messages(data: bytes) -> Iterator[tuple[int, int, bytes]]:
     while at + HEADER.size <= len(data):
         length, kind, _, sequence, _ = HEADER.unpack_from(data, at)
         yield kind, sequence, data[at + HEADER.size : at + length]
-        at += aligned(max(length, HEADER.size))
+        at += aligned_length(max(length, HEADER.size))
 
 
 def error_number(answer: bytes) -> int:
@@ -46,7 +46,7 @@ def error_number(answer: bytes) -> int:
     return -int(_STATUS.unpack_from(answer)[0])
 
 
-def aligned(length: int) -> int:
+def aligned_length(length: int) -> int:
     """Return the length of a message or attribute with its padding."""
     return (length + 3) & ~3
 
@@ -56,7 +56,7 @@ def attributes(data: bytes) -> dict[int, bytes]:
     by_type, at = {}, 0
     while at + ATTRIBUTE.size <= len(data):
         length, kind = ATTRIBUTE.unpack_from(data, at)
-        end = at + aligned(max(length, ATTRIBUTE.size))
+        end = at + aligned_length(max(length, ATTRIBUTE.size))
         by_type[kind & _TYPE_BITS], at = data[at:end], end
     return by_type
 

@@ -23,8 +23,8 @@ __all__ = [
     "parse_routes",
     "parse_rules",
     "set_elements",
-    "strays",
     "table_chains",
+    "unattached_interfaces",
     "unbridged_links",
 ]
 
@@ -281,7 +281,7 @@ def unbridged_links(links: Mapping[str, Link]) -> tuple[Link, ...]:
     )
 
 
-def strays(links: Mapping[str, Link], ends: Collection[int]) -> tuple[str, ...]:
+def unattached_interfaces(links: Mapping[str, Link], ends: Collection[int]) -> tuple[str, ...]:
     """Return the interfaces of containers that are in no bridge.
 
     Args:

@@ -25,7 +25,7 @@ NETLINK_NETFILTER = 12
 TRIM_AFTER_IDLE_S = 1.0  # after so long without a request memory is given back
 
 
-def own_ports() -> list[int]:
+def netlink_ports() -> list[int]:
     """Return the ports of this process's netlink sockets to netfilter."""
     inodes = set()
     for name in os.listdir("/proc/self/fd"):
@@ -77,7 +77,7 @@ def serve(requests: BufferedReader, answers: BufferedWriter, library: ctypes.CDL
     library.nft_ctx_buffer_output(context)
     library.nft_ctx_buffer_error(context)
     library.nft_run_cmd_from_buffer(context, b"list tables")  # opens the socket to the kernel
-    ports = own_ports()
+    ports = netlink_ports()
     answers.write(HELLO.pack(len(ports)) + b"".join(map(PORT.pack, ports)))
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)  # glibc's
     while True:

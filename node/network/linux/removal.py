@@ -10,7 +10,12 @@ import contextlib
 from typing import Final
 
 from dray.machine.tools import CommandFailed, run_tool
-from dray.node.network.core.accept_rules import DOCKER_RAW, DOCKER_TABLE, own_accepts, own_handles
+from dray.node.network.core.accept_rules import (
+    DOCKER_RAW,
+    DOCKER_TABLE,
+    find_dray_handles,
+    find_dray_rules,
+)
 from dray.node.network.core.observed import parse_links, parse_rules
 from dray.node.network.core.plan import GUARD_METRIC
 from dray.node.network.core.table.ruleset import BRIDGE, TABLE, TUNNEL
@@ -52,7 +57,7 @@ def _remove_accepts(table: str) -> None:
     except CommandFailed:  # the kernel has no such table
         return
     for chain, rules in parse_rules(output).items():
-        dray_rules = own_accepts(rules)
+        dray_rules = find_dray_rules(rules)
         for rule in dray_rules:
             run_tool(*iptables, "-D", *rule.split()[1:])
         if len(dray_rules) == len(rules) and f"-P {chain} ACCEPT" in output.splitlines():
@@ -71,5 +76,5 @@ def _remove_docker_accepts() -> None:
     """Remove the accepts in Docker's nftables backend; one of them went with the bridge."""
     chain = ("ip", DOCKER_TABLE, DOCKER_RAW)
     with contextlib.suppress(CommandFailed):  # Docker uses iptables, or is replacing the chain
-        for handle in own_handles(run_tool("nft", "-a", "list", "chain", *chain)):
+        for handle in find_dray_handles(run_tool("nft", "-a", "list", "chain", *chain)):
             run_tool("nft", "delete", "rule", *chain, "handle", str(handle))

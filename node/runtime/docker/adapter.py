@@ -423,9 +423,9 @@ class DockerRuntime:
         return container
 
     async def _inspect_raw(self, container_id: str) -> Answer | None:
-        return await self._found(f"/containers/{quote_path_segment(container_id)}/json")
+        return await self._get_or_none(f"/containers/{quote_path_segment(container_id)}/json")
 
-    async def _found(self, path: str) -> Answer | None:
+    async def _get_or_none(self, path: str) -> Answer | None:
         """Return an object of the engine; None: it does not exist."""
         try:
             response: Answer = await self._client.call("GET", path)
@@ -641,7 +641,9 @@ class DockerRuntime:
         response = await self._client.call("GET", "/volumes", query={"filters": filters})
         entries = {entry["Name"]: entry for entry in response.get("Volumes") or ()}
         for name in set(map(labelled_name, entries)) - {"", *entries}:
-            if (entry := await self._found(f"/volumes/{quote_path_segment(name)}")) is not None:
+            if (
+                entry := await self._get_or_none(f"/volumes/{quote_path_segment(name)}")
+            ) is not None:
                 entries[name] = entry
             else:  # removed with `docker volume rm`
                 await self._delete(f"/volumes/{quote_path_segment(companion_name(name))}")
@@ -663,7 +665,7 @@ class DockerRuntime:
         return None
 
     async def _volume(self, name: str) -> Volume | None:
-        details = await self._found(f"/volumes/{quote_path_segment(name)}")
+        details = await self._get_or_none(f"/volumes/{quote_path_segment(name)}")
         return None if details is None else volume_from_list(details)
 
     async def close(self) -> None:

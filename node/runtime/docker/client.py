@@ -115,7 +115,7 @@ class EngineClient:
                         raise _make_status_error(
                             response.status, await response.refusal(), blames_request
                         )
-                    content = await response.exactly(ANSWER_BYTES_MAX + 1)
+                    content = await response.read_exactly(ANSWER_BYTES_MAX + 1)
             except TimeoutError as error:
                 raise DeadlineExceeded("the Docker Engine does not answer") from error
             except Unavailable:

@@ -105,7 +105,7 @@ class EngineStream:
             await self._reader.readexactly(2)
         return data
 
-    async def exactly(self, size: int) -> bytes:
+    async def read_exactly(self, size: int) -> bytes:
         """Return `size` bytes, or fewer when the stream ends before."""
         while len(self._buffer) < size and (piece := await self._receive_or_raise()):
             self._buffer += piece
@@ -150,14 +150,14 @@ class EngineStream:
 
         Docker's format: one byte of stream number, three unused, four of length, big-endian.
         """
-        head = await self.exactly(8)
+        head = await self.read_exactly(8)
         if len(head) < 8:
             return None
         return head[0], int.from_bytes(head[4:], "big")
 
     async def text(self) -> str:
         """Return the rest of a short body, as text; what is beyond 64 KiB is not read."""
-        return (await self.exactly(REFUSAL_BYTES_MAX)).decode("utf-8", "replace")
+        return (await self.read_exactly(REFUSAL_BYTES_MAX)).decode("utf-8", "replace")
 
     async def refusal(self) -> str:
         """Return the engine's error message from the body of a response with status >= 400."""

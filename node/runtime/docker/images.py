@@ -54,7 +54,7 @@ async def resolve_image(
         ):
             if stream.status >= 400:
                 return classify_pull_error(stream.status, await stream.refusal())
-            body = await stream.exactly(_DESCRIPTOR_BYTES_MAX)
+            body = await stream.read_exactly(_DESCRIPTOR_BYTES_MAX)
     except (DeadlineExceeded, TimeoutError):
         text = f"the registry sent nothing for {RESOLVE_TIMEOUT_S:g} s"
         return Refused(Refusal.REGISTRY_UNREACHABLE, text, retryable=True)

@@ -124,7 +124,7 @@ async def framed_lines(stream: EngineStream) -> AsyncIterator[LogChunk]:
         number, length = head
         if length > _LOG_FRAME_BYTES_MAX or number not in _STREAMS:
             raise PeerMisbehaved(f"the Docker Engine sent a log frame ({number}, {length} bytes)")
-        frame = await stream.exactly(length)
+        frame = await stream.read_exactly(length)
         for chunk in _split_message(_STREAMS[number], frame):
             yield chunk
 
@@ -134,7 +134,7 @@ async def terminal_lines(stream: EngineStream) -> AsyncIterator[LogChunk]:
 
     A line ends with a newline, or is cut by Docker after 16 KiB; then the next part's time follows.
     """
-    while stamp := await stream.exactly(_STAMP_LENGTH):
+    while stamp := await stream.read_exactly(_STAMP_LENGTH):
         data = await stream.line_upto(_LOG_PART_BYTES)
         if not data.endswith(b"\n"):
             following = await stream.peek(_STAMP_LENGTH)

@@ -170,7 +170,7 @@ class FakeRuntime:
     ) -> Pulled | Refused:
         """Make an image available on the node, according to its pull policy."""
         engine = await self._get_engine()
-        refused = engine.scripted(Call.PULL)
+        refused = engine.next_refusal(Call.PULL)
         if refused is not None:
             return refused
         reference = image.reference
@@ -199,7 +199,7 @@ class FakeRuntime:
     async def create(self, request: ContainerRequest) -> Created | Refused:
         """Create a container without starting it."""
         engine = await self._get_engine()
-        created = engine.scripted(Call.CREATE) or engine.create(request)
+        created = engine.next_refusal(Call.CREATE) or engine.create(request)
         return (
             created if isinstance(created, Refused) else Created(created.container_id, engine.drops)
         )
@@ -211,7 +211,7 @@ class FakeRuntime:
             return Refused(Refusal.NOT_FOUND, f"No such container: {container_id}")
         if container.state is not ContainerState.CREATED:
             return Started(container_id)
-        refused = self._engine.scripted(Call.START) or self._engine.start(container)
+        refused = self._engine.next_refusal(Call.START) or self._engine.start(container)
         return refused or Started(container_id)
 
     async def stop(self, container_id: str, *, signal: str, grace_s: float) -> None:

@@ -262,10 +262,10 @@ class FakeEngine:
             self.emit(RuntimeEventKind.OOM, container)
         self._end(container, exit_code)
 
-    def set_health(self, container_id: str, health: Health, why: str = "") -> None:
+    def set_health(self, container_id: str, health: Health, reason: str = "") -> None:
         """Change the health of a container, with the failure of its check."""
         container = self.containers[container_id]
-        container.health, container.check_failure = health, why
+        container.health, container.check_failure = health, reason
         self.emit(RuntimeEventKind.HEALTH, container)
 
     def set_paused(self, container_id: str, *, is_paused: bool) -> None:
@@ -314,7 +314,7 @@ class FakeEngine:
         if self._reach is _Reach.SILENT:
             raise DeadlineExceeded("the Docker Engine does not answer")
 
-    def scripted(self, call: Call) -> Refused | None:
+    def next_refusal(self, call: Call) -> Refused | None:
         """Return the next scripted refusal for a call, if there is one."""
         waiting = self._refusals[call]
         return waiting.popleft() if waiting else None
@@ -519,8 +519,8 @@ class FakeEngine:
 
         def found() -> None:
             if exit_code:
-                why = describe_check_failure(exit_code, output)
-                self.set_health(container.container_id, Health.UNHEALTHY, why)
+                reason = describe_check_failure(exit_code, output)
+                self.set_health(container.container_id, Health.UNHEALTHY, reason)
             else:
                 self.set_health(container.container_id, Health.HEALTHY)
 

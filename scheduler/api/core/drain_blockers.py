@@ -33,7 +33,7 @@ def drain_blockers(
     }
     if not drained:
         return []
-    why: dict[NodeId, str] = {}
+    cause: dict[NodeId, str] = {}
     counts: Counter[NodeId] = Counter()
     for task in tasks:
         if task.node_id not in drained or task.state is SlotState.STOPPING or task.node_id is None:
@@ -41,14 +41,14 @@ def drain_blockers(
         service = f"{task.slot.project}/{task.slot.service}"
         if reason := memory.pending_reasons.get(task.slot):
             reason = "there is no other node" if len(snapshot.nodes) == 1 else reason
-            why.setdefault(task.node_id, f", until another node can take them: {reason}")
+            cause.setdefault(task.node_id, f", until another node can take them: {reason}")
         elif note := memory.notes.get(service):
-            why.setdefault(task.node_id, f": {note}")
+            cause.setdefault(task.node_id, f": {note}")
         else:
             continue
         counts[task.node_id] += 1
     return [
         f"{'1 task stays' if count == 1 else f'{count} tasks stay'} on "
-        f"{snapshot.nodes[node_id].name}, which is drained{why[node_id]}"
+        f"{snapshot.nodes[node_id].name}, which is drained{cause[node_id]}"
         for node_id, count in sorted(counts.items())
     ]

@@ -40,7 +40,7 @@ def node_refusals(view: ClusterView, group: TaskGroup) -> tuple[NodeRefusal, ...
 
 
 def _describe_refusal(
-    room: PlacementState, ask: TaskRequest, row: int, reason: RefusalReason
+    placement_state: PlacementState, ask: TaskRequest, row: int, reason: RefusalReason
 ) -> str:
     """Return why a node was refused: "memory: asks 2GiB, free 1.2GiB of 8GiB"."""
     for column in ask.columns:
@@ -51,8 +51,8 @@ def _describe_refusal(
         ):
             continue
         asked = int(ask.amounts[column])
-        free = max(int(room.board.free[row, column]), 0)
-        capacity = int(room.view.capacity[row, column])
+        free = max(int(placement_state.board.free[row, column]), 0)
+        capacity = int(placement_state.view.capacity[row, column])
         amounts = [_format_amount(amount, reason) for amount in (asked, free, capacity)]
         return f"{reason.value}: needs {amounts[0]}, free {amounts[1]} of {amounts[2]}"
     return reason.value

@@ -343,8 +343,8 @@ class State:
             return SlotState.UNKNOWN, self._condition_text(held.node_id, observation)
         if (observation.faults or observation.unread) and not _is_known_down(report):
             node = self.snapshot.nodes.get(held.node_id)
-            if why := why_outdated(node.name if node else held.node_id, observation):
-                return SlotState.STOPPING if held.task.stop else SlotState.UNKNOWN, why
+            if reason := why_outdated(node.name if node else held.node_id, observation):
+                return SlotState.STOPPING if held.task.stop else SlotState.UNKNOWN, reason
         if held.task.stop:
             return SlotState.STOPPING, report.reason if report else ""
         if report is None:

@@ -32,8 +32,8 @@ def node_warning(spec: ServiceSpec, node: NodeRecord, observation: NodeObservati
     """Return why a task should not stay on its node; empty: it may."""
     if observation.condition is NodeCondition.ISOLATED:
         return f"node {node.name} is isolated: no other node reaches it"
-    why = ineligibility_reason(spec, node, observation.info) if observation.info else ""
-    return f"node {node.name} {why}" if why else ""
+    reason = ineligibility_reason(spec, node, observation.info) if observation.info else ""
+    return f"node {node.name} {reason}" if reason else ""
 
 
 def crash_warning(

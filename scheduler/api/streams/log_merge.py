@@ -76,12 +76,12 @@ class LogStreams:
         yield StreamLogsResponse(header)
         if not nodes and not query.follow:
             yield StreamLogsResponse(notices=(LogNotice(None, message=_no_tasks_message(query)),))
-        merge = self._follow(query, nodes) if query.follow else self._merged(query, nodes)
+        merge = self._follow(query, nodes) if query.follow else self._merge_lines(query, nodes)
         async with contextlib.aclosing(merge) as replies:
             async for reply in replies:
                 yield reply
 
-    async def _merged(
+    async def _merge_lines(
         self, query: LogQuery, nodes: list[NodeId]
     ) -> AsyncGenerator[StreamLogsResponse, None]:
         """Yield all lines in time order, and end."""

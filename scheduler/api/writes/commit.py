@@ -272,7 +272,7 @@ class Committer:
             The write that lets the staged part take effect; None: there is no such part. Or that
             another write was first.
         """
-        began_s = self._clock.monotonic_s()
+        started_s = self._clock.monotonic_s()
         _check_scheduler_versions(draft)
         await self._check_etcd_quota(draft)
         pending = None
@@ -289,7 +289,7 @@ class Committer:
                 f"the store does not answer; nothing of project {draft.project} was changed: "
                 f"{error.message}"
             ) from error
-        if self._clock.monotonic_s() - began_s > self._limits.ahead_s:
+        if self._clock.monotonic_s() - started_s > self._limits.ahead_s:
             raise Unavailable(
                 f"storing project {draft.project} took more than {self._limits.ahead_s:g} s; "
                 "nothing was changed",

@@ -396,7 +396,9 @@ class ElectionMachine:
                     self._lease = None
             case CampaignWon():
                 self._in_flight.discard(Campaign)
-                self._win(event.lease, Epoch(event.generation, event.create_revision), effects)
+                self._begin_term(
+                    event.lease, Epoch(event.generation, event.create_revision), effects
+                )
             case CampaignFailed():
                 self._in_flight.discard(Campaign)
                 self._campaign_after = max(self._campaign_after, event.revision)
@@ -439,7 +441,7 @@ class ElectionMachine:
             until_s = max(until_s, held.valid_until_s)
         self._lease = _Lease(event.lease, until_s, event.sent_at_s + event.ttl_s / RENEWALS_PER_TTL)
 
-    def _win(self, lease: LeaseId, epoch: Epoch, effects: list[Effect]) -> None:
+    def _begin_term(self, lease: LeaseId, epoch: Epoch, effects: list[Effect]) -> None:
         """Begin a term, unless the lease that it was won with is gone or the scheduler stops."""
         if self._role is not Role.FOLLOWING or self._is_stopping:
             return
@@ -485,13 +487,13 @@ class ElectionMachine:
             self._lease = None
         if self._is_stopping:
             if self._role is Role.FOLLOWING and self._lease is not None:
-                self._ask(Revoke(self._lease.lease, "the scheduler stops"), effects)
+                self._request_operation(Revoke(self._lease.lease, "the scheduler stops"), effects)
                 self._lease = None
         elif self._lease is None:
             if now_s >= self._retry_at_s:
-                self._ask(Grant(self._parameters.ttl_s), effects)
+                self._request_operation(Grant(self._parameters.ttl_s), effects)
         elif now_s >= self._lease.renew_at_s:
-            self._ask(Renew(self._lease.lease), effects)
+            self._request_operation(Renew(self._lease.lease), effects)
 
     def _check_key(self, now_s: float, effects: list[Effect]) -> None:
         """Campaign for the leader key, or revoke it if its holder is dead."""
@@ -500,9 +502,9 @@ class ElectionMachine:
             return
         if seen.leader is not None:
             if lease is not None and self._is_unnoticed_win(seen.leader):
-                self._win(lease.lease, _epoch_of(seen.leader), effects)
+                self._begin_term(lease.lease, _epoch_of(seen.leader), effects)
             elif (revoke := self._lease_to_revoke()) is not None and now_s >= self._revoke_at_s:
-                self._ask(revoke, effects)
+                self._request_operation(revoke, effects)
                 if lease is not None and revoke.lease == lease.lease:
                     self._lease = None
                     self._check_lease(now_s, effects)  # another one is wanted at once
@@ -513,7 +515,7 @@ class ElectionMachine:
             self._complaint = complaint
             effects.append(ReportIneligible(complaint))
         if self._may_campaign() and lease is not None and now_s >= self._retry_at_s:
-            self._ask(Campaign(lease.lease, seen.generation), effects)
+            self._request_operation(Campaign(lease.lease, seen.generation), effects)
 
     def _is_unnoticed_win(self, leader: Leader) -> bool:
         """Return whether the key is ours although the campaign's response was lost.
@@ -567,7 +569,7 @@ class ElectionMachine:
             "backup, or is another one"
         )
 
-    def _ask(self, effect: Effect, effects: list[Effect]) -> None:
+    def _request_operation(self, effect: Effect, effects: list[Effect]) -> None:
         """Request a store operation, unless one of its kind is in flight."""
         if type(effect) not in self._in_flight:
             self._in_flight.add(type(effect))

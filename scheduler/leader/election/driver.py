@@ -161,7 +161,7 @@ class Election:
         return self._machine.role is Role.LEADING
 
     @property
-    def complaint(self) -> str:
+    def ineligible_reason(self) -> str:
         """The reason why this scheduler may not lead, for the operator; empty: it may."""
         return self._complaint
 
@@ -364,7 +364,7 @@ class Election:
                     event = CampaignWon(lease, generation, revision)
                 case Conflict(revision):
                     event = CampaignFailed(revision)
-            self._mirror.saw_revision(outcome.revision, before)
+            self._mirror.check_revision(outcome.revision, before)
         self._events.put_nowait(event)
 
     def _campaign_txn(self, lease: LeaseId, generation: int) -> Txn:

@@ -31,7 +31,7 @@ class StateFile:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         scheduler_id: SchedulerId,
         highest: Epoch,
         position: Epoch,
@@ -39,17 +39,17 @@ class StateFile:
     ) -> None:
         """Hold the content of the file; use `open`."""
         self.scheduler_id: Final = scheduler_id
-        self._directory = folder
+        self._directory = directory
         self._highest = highest
         self._position = position
         self._lock = lock
 
     @classmethod
-    def open(cls, folder: Path, ids: IdFactory) -> StateFile:
+    def open(cls, directory: Path, ids: IdFactory) -> StateFile:
         """Lock the directory and read the file. Does blocking disk I/O: call it at startup.
 
         Args:
-            folder: The data directory; created if it is missing.
+            directory: The data directory; created if it is missing.
             ids: Generates the id at the first start.
 
         Raises:
@@ -57,24 +57,25 @@ class StateFile:
         """
         with contextlib.ExitStack() as undo:
             try:
-                folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-                lock = undo.enter_context((folder / _LOCK_FILE_NAME).open("ab"))
+                directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+                lock = undo.enter_context((directory / _LOCK_FILE_NAME).open("ab"))
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                content = _read(folder / _STATE_FILE_NAME)
+                content = _read(directory / _STATE_FILE_NAME)
             except BlockingIOError as error:
                 raise FailedPrecondition(
-                    f"another scheduler uses the folder {folder}", hint="give each its own --data"
+                    f"another scheduler uses the folder {directory}",
+                    hint="give each its own --data",
                 ) from error
             except OSError as error:
                 raise FailedPrecondition(
-                    f"cannot use the folder {folder}: {error.strerror}",
+                    f"cannot use the folder {directory}: {error.strerror}",
                     hint="name another with --data",
                 ) from error
             if content is None:
-                state_file = cls(folder, SchedulerId(ids.new()), NO_EPOCH, NO_EPOCH, lock)
+                state_file = cls(directory, SchedulerId(ids.new()), NO_EPOCH, NO_EPOCH, lock)
                 state_file._write()
             else:
-                state_file = cls(folder, *_parse(content, folder / _STATE_FILE_NAME), lock)
+                state_file = cls(directory, *_parse(content, directory / _STATE_FILE_NAME), lock)
             undo.pop_all()
             return state_file
 

@@ -296,7 +296,7 @@ class Observations:
             for task_id, reports in self._earlier.items()
         }
 
-    def note_unreadable_report(self, node_id: NodeId, why: str) -> bool:
+    def note_unreadable_report(self, node_id: NodeId, reason: str) -> bool:
         """Note that a report of a node cannot be read; return whether it is the first one.
 
         Earlier reports stay as they were. The note is kept until the node's next stream.
@@ -304,7 +304,7 @@ class Observations:
         node = self._node(node_id)
         is_first = not node.unread
         if is_first:
-            node.unread, node.seen = why, None
+            node.unread, node.seen = reason, None
         return is_first
 
     def granted(self, node_id: NodeId, asked_at_s: float) -> None:
@@ -444,7 +444,7 @@ class Observations:
                 node.condition, node.since_unix_s, node.seen = after, now_unix_s, None
         return tuple(changes)
 
-    def lapse(
+    def take_expired_leases(
         self, registered: Collection[NodeId], now_s: float, now_unix_s: float
     ) -> list[NodeId]:
         """Return the nodes whose singleton leases have expired since the last call.

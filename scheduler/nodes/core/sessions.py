@@ -369,7 +369,7 @@ class Sessions:
         changes = self._observations.judge(event.registered, now_s, event.now_unix_s)
         if changes:
             effects.append(ConditionsChanged(changes))
-        lapsed = self._observations.lapse(event.registered, now_s, event.now_unix_s)
+        lapsed = self._observations.take_expired_leases(event.registered, now_s, event.now_unix_s)
         effects += map(RoundNeeded, lapsed)
         return [*effects, *self._end_leaving()]
 

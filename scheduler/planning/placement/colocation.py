@@ -45,11 +45,11 @@ class ColocationTarget:
     large: NDArray[np.bool_]
 
 
-def choose_colocation_target(room: PlacementState, group: TaskGroup) -> ColocationTarget:
+def choose_colocation_target(placement_state: PlacementState, group: TaskGroup) -> ColocationTarget:
     """Return the node for the co-location group that a task group belongs to.
 
     Args:
-        room: The cluster at the group's turn; unchanged when this returns.
+        placement_state: The cluster at the group's turn; unchanged when this returns.
         group: The first of its task groups to be placed.
     """
     household = group.household
@@ -64,44 +64,52 @@ def choose_colocation_target(room: PlacementState, group: TaskGroup) -> Colocati
         )
         for service, spec, count in household.tasks
     ]
-    members = [members[index] for index in placement_order(room.view, members)]
+    members = [members[index] for index in placement_order(placement_state.view, members)]
     among = household.among
-    possible = np.ones(len(room.view.nodes), np.bool_) if among is None else room.rows_of(among)
-    large = _large_enough_nodes(room, members) & possible
+    possible = (
+        np.ones(len(placement_state.view.nodes), np.bool_)
+        if among is None
+        else placement_state.rows_of(among)
+    )
+    large = _large_enough_nodes(placement_state, members) & possible
     if household.home is not None:
-        row = room.view.rows.get(household.home)
+        row = placement_state.view.rows.get(household.home)
         is_large = row is not None and bool(large[row])
         return (
             ColocationTarget(household.home, large)
             if is_large
             else ColocationTarget(None, np.zeros_like(large))
         )
-    node_id = _node_with_capacity(room, group, members, possible)
+    node_id = _node_with_capacity(placement_state, group, members, possible)
     if node_id is None and len(members) == 1:  # any node with room for one is as good
         return ColocationTarget(None, np.zeros_like(large))
-    return ColocationTarget(node_id or _node_for_most_members(room, group, members, large), large)
+    return ColocationTarget(
+        node_id or _node_for_most_members(placement_state, group, members, large), large
+    )
 
 
 def best_node_among(
-    room: PlacementState, group: TaskGroup, allowed: NDArray[np.bool_]
+    placement_state: PlacementState, group: TaskGroup, allowed: NDArray[np.bool_]
 ) -> NodeId | None:
     """Return the node that the first task of a group would get among these, or None."""
     if not allowed.any():
         return None
-    mark = len(room.takes)
-    with room.only(room.ask(group), allowed):
-        rows = place_group(room, replace(group, slots=group.slots[:1])).rows
-    room.take_back(mark)
-    return room.view.nodes[rows[0]].node_id if rows else None
+    mark = len(placement_state.takes)
+    with placement_state.only(placement_state.ask(group), allowed):
+        rows = place_group(placement_state, replace(group, slots=group.slots[:1])).rows
+    placement_state.take_back(mark)
+    return placement_state.view.nodes[rows[0]].node_id if rows else None
 
 
-def _large_enough_nodes(room: PlacementState, members: Sequence[TaskGroup]) -> NDArray[np.bool_]:
+def _large_enough_nodes(
+    placement_state: PlacementState, members: Sequence[TaskGroup]
+) -> NDArray[np.bool_]:
     """Return the nodes that, if empty, could take one task of each member: bool[n_nodes].
 
     A node that has not reported its capacity yet counts as large enough.
     """
-    view = room.view
-    asks = [room.ask(member) for member in members]
+    view = placement_state.view
+    asks = [placement_state.ask(member) for member in members]
     uses = [use for ask in asks for use in ask.ports]
     if not ports_fit(uses) or any(
         has_anti_affinity_to(one, other) for one in members for other in members
@@ -113,12 +121,15 @@ def _large_enough_nodes(room: PlacementState, members: Sequence[TaskGroup]) -> N
         devices >= asked
     )
     is_large |= np.logical_and.reduce(view.capacity[:, :2] == 0, axis=1)
-    large: NDArray[np.bool_] = _eligible_nodes(room, asks) & is_large
+    large: NDArray[np.bool_] = _eligible_nodes(placement_state, asks) & is_large
     return large
 
 
 def _node_for_most_members(
-    room: PlacementState, group: TaskGroup, members: Sequence[TaskGroup], large: NDArray[np.bool_]
+    placement_state: PlacementState,
+    group: TaskGroup,
+    members: Sequence[TaskGroup],
+    large: NDArray[np.bool_],
 ) -> NodeId | None:
     """Return the large node with room for one task each of the most members, or None.
 
@@ -129,7 +140,7 @@ def _node_for_most_members(
     best, low, high = None, 0, len(ones) - 1 if large.any() else 0
     while low < high:
         middle = (low + high + 1) // 2
-        node_id = _node_with_capacity(room, group, ones[:middle], large)
+        node_id = _node_with_capacity(placement_state, group, ones[:middle], large)
         if node_id is None:
             high = middle - 1
         else:
@@ -138,24 +149,27 @@ def _node_for_most_members(
 
 
 def _node_with_capacity(
-    room: PlacementState, group: TaskGroup, members: Sequence[TaskGroup], among: NDArray[np.bool_]
+    placement_state: PlacementState,
+    group: TaskGroup,
+    members: Sequence[TaskGroup],
+    among: NDArray[np.bool_],
 ) -> NodeId | None:
     """Return the best node with room for as many tasks as possible of each member, or None.
 
     Args:
-        room: The cluster.
+        placement_state: The cluster.
         group: The group whose turn it is: it chooses among such nodes as it would among all.
         members: The tasks, in the order in which they would be placed.
         among: Nodes to look at, bool[n_nodes].
     """
-    asks = [room.ask(member) for member in members]
-    suits = _eligible_nodes(room, asks) & room.view.accepts_new & among
+    asks = [placement_state.ask(member) for member in members]
+    suits = _eligible_nodes(placement_state, asks) & placement_state.view.accepts_new & among
     for member, ask in zip(members, asks, strict=True):
-        suits &= room.ranks(ask) < INFEASIBLE_RANK
-        near = evaluate_affinities(room, member, ask)
+        suits &= placement_state.ranks(ask) < INFEASIBLE_RANK
+        near = evaluate_affinities(placement_state, member, ask)
         if near is not None and near.allowed.any():  # nowhere: it must be near to another member
             suits &= near.allowed
-    are_sums_enough = not room.repellers and not any(_needs_trial(ask) for ask in asks)
+    are_sums_enough = not placement_state.repellers and not any(_needs_trial(ask) for ask in asks)
     most = max(len(member.slots) for member in members)
     while most and suits.any():
         part = [
@@ -163,29 +177,32 @@ def _node_with_capacity(
             for member in members
         ]
         counts = [len(reduced.slots) for reduced in part]
-        fits = suits & _has_amounts(room.board.free, _total_demand(asks, counts))
+        fits = suits & _has_amounts(placement_state.board.free, _total_demand(asks, counts))
         for ask, count in zip(asks, counts, strict=True):
             if ask.ports:
-                fits &= port_capacity(room, ask) >= count
+                fits &= port_capacity(placement_state, ask) >= count
         for _ in range(NODES_TRIED_MAX):
-            node_id = best_node_among(room, group, fits)
+            node_id = best_node_among(placement_state, group, fits)
             if node_id is None:
                 break
-            if are_sums_enough or _fits_all(room, part, node_id):
+            if are_sums_enough or _fits_all(placement_state, part, node_id):
                 return node_id
-            fits[room.view.rows[node_id]] = False
+            fits[placement_state.view.rows[node_id]] = False
         most //= 2
     return None
 
 
-def _fits_all(room: PlacementState, members: Sequence[TaskGroup], node_id: NodeId) -> bool:
+def _fits_all(
+    placement_state: PlacementState, members: Sequence[TaskGroup], node_id: NodeId
+) -> bool:
     """Return whether all tasks of these groups fit on a node together."""
-    mark = len(room.takes)
+    mark = len(placement_state.takes)
     fits = all(
-        len(place_group(room, replace(member, pinned_to=node_id)).rows) == len(member.slots)
+        len(place_group(placement_state, replace(member, pinned_to=node_id)).rows)
+        == len(member.slots)
         for member in members
     )
-    room.take_back(mark)
+    placement_state.take_back(mark)
     return fits
 
 
@@ -199,11 +216,13 @@ def _tasks_per_node(member: TaskGroup, most: int) -> int:
     return min(most, member.spec.placement.replicas_per_node_max or most)
 
 
-def _eligible_nodes(room: PlacementState, asks: Sequence[TaskRequest]) -> NDArray[np.bool_]:
+def _eligible_nodes(
+    placement_state: PlacementState, asks: Sequence[TaskRequest]
+) -> NDArray[np.bool_]:
     """Return the nodes whose attributes suit all: bool[n_nodes]."""
-    eligible = np.ones(len(room.view.nodes), dtype=np.bool_)
+    eligible = np.ones(len(placement_state.view.nodes), dtype=np.bool_)
     for ask in asks:
-        eligible &= room.fixed(ask).all
+        eligible &= placement_state.fixed(ask).all
     return eligible
 
 

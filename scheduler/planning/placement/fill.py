@@ -116,26 +116,30 @@ def replicas_per_node_target(replicas_wanted: int) -> int:
     return max(1, replicas_wanted // _SHARE_DIVISOR)
 
 
-def zone_codes(room: PlacementState) -> NDArray[np.intp] | None:
+def zone_codes(placement_state: PlacementState) -> NDArray[np.intp] | None:
     """Return the zone of each node, intp[n_nodes]; None when all are in one."""
-    column = room.view.attributes.codes(NODE_LABELS + room.view.rules.zone_label)
+    column = placement_state.view.attributes.codes(
+        NODE_LABELS + placement_state.view.rules.zone_label
+    )
     assert column is not None
     codes, numbers = column
     return codes if len(numbers) > 1 else None
 
 
-def spread_branches(room: PlacementState, spread_over: tuple[str, ...]) -> list[NDArray[np.intp]]:
+def spread_branches(
+    placement_state: PlacementState, spread_over: tuple[str, ...]
+) -> list[NDArray[np.intp]]:
     """Return, for each attribute to spread over, the branch that each node is in: intp[n_nodes].
 
     Nodes are in one branch when they agree in that attribute and in all before it. Nodes without
     the label share a branch.
     """
-    attributes = room.view.attributes
+    attributes = placement_state.view.attributes
     cached: list[NDArray[np.intp]] | None = attributes.masks.get(("branches", spread_over))
     if cached is not None:
         return cached
     levels: list[NDArray[np.intp]] = []
-    path = np.zeros(len(room.view.nodes), dtype=np.intp)
+    path = np.zeros(len(placement_state.view.nodes), dtype=np.intp)
     for key in spread_over:
         read = attributes.codes(key)
         if read is not None:  # unknown ones refuse all nodes
@@ -145,32 +149,34 @@ def spread_branches(room: PlacementState, spread_over: tuple[str, ...]) -> list[
     return levels
 
 
-def place_group(room: PlacementState, group: TaskGroup) -> GroupPlacement:
+def place_group(placement_state: PlacementState, group: TaskGroup) -> GroupPlacement:
     """Place as many tasks of a group as fit, and return their nodes."""
-    ask = room.ask(group)
-    near = evaluate_affinities(room, group, ask)
+    ask = placement_state.ask(group)
+    near = evaluate_affinities(placement_state, group, ask)
     count = len(group.slots)
-    phases = _phases(room, group, ask)
+    phases = _phases(placement_state, group, ask)
     if count == 1 and near is None and not ask.ports and not ask.spec.placement.spread_over:
-        row = _choose_single_row(room, group, ask, phases[0])
+        row = _choose_single_row(placement_state, group, ask, phases[0])
         if row is not None:
-            return _reserve_one(room, group, ask, row)
+            return _reserve_one(placement_state, group, ask, row)
     rows: list[int] = []
     devices: list[list[int]] = []
     for phase in phases:
         while len(rows) < count:
             rest = 1 if near is not None and near.needs_seed else count - len(rows)
-            chosen = _RowChooser(room, group, ask, near, phase).choose(rest)
+            chosen = _RowChooser(placement_state, group, ask, near, phase).choose(rest)
             if not len(chosen):
                 break
-            done = _reserve(room, group, ask, chosen)
+            done = _reserve(placement_state, group, ask, chosen)
             rows += done.rows
             devices += done.devices
-            near = evaluate_affinities(room, group, ask)
+            near = evaluate_affinities(placement_state, group, ask)
     return GroupPlacement(rows, devices)
 
 
-def _phases(room: PlacementState, group: TaskGroup, ask: TaskRequest) -> tuple[_Phase, ...]:
+def _phases(
+    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest
+) -> tuple[_Phase, ...]:
     """Return the placement phases of a group.
 
     The service's own preferences outweigh the per-node share, but not the limit of half the
@@ -186,7 +192,7 @@ def _phases(room: PlacementState, group: TaskGroup, ask: TaskRequest) -> tuple[_
         group.replicas_wanted,
         is_packed=policy is PackingPolicy.BINPACK,
         prefers=prefers,
-        has_zones=zone_codes(room) is not None,
+        has_zones=zone_codes(placement_state) is not None,
     )
 
 
@@ -202,59 +208,63 @@ def _phases_of(
 
 
 def _reserve(
-    room: PlacementState, group: TaskGroup, ask: TaskRequest, chosen: NDArray[np.intp]
+    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest, chosen: NDArray[np.intp]
 ) -> GroupPlacement:
     """Reserve resources and GPUs on the chosen rows."""
     rows: list[int] = chosen.tolist()
     if len(rows) == 1:
-        return _reserve_one(room, group, ask, rows[0])
-    devices = [room.device_of(ask, row) for row in rows] if ask.gpu is not None else []
+        return _reserve_one(placement_state, group, ask, rows[0])
+    devices = [placement_state.device_of(ask, row) for row in rows] if ask.gpu is not None else []
     taken = tuple(
         (row, device) for row, indices in zip(rows, devices, strict=False) for device in indices
     )
     unique_rows, counts = np.unique(chosen, return_counts=True)
-    room.take(group, ask, unique_rows.tolist(), counts.tolist(), taken)
+    placement_state.take(group, ask, unique_rows.tolist(), counts.tolist(), taken)
     return GroupPlacement(rows, devices)
 
 
 def _reserve_one(
-    room: PlacementState, group: TaskGroup, ask: TaskRequest, row: int
+    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest, row: int
 ) -> GroupPlacement:
     if ask.gpu is None:
-        room.take(group, ask, [row], [1])
+        placement_state.take(group, ask, [row], [1])
         return GroupPlacement([row], [])
-    devices = room.device_of(ask, row)
-    room.take(group, ask, [row], [1], tuple((row, device) for device in devices))
+    devices = placement_state.device_of(ask, row)
+    placement_state.take(group, ask, [row], [1], tuple((row, device) for device in devices))
     return GroupPlacement([row], [devices])
 
 
 def _choose_single_row(
-    room: PlacementState, group: TaskGroup, ask: TaskRequest, phase: _Phase
+    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest, phase: _Phase
 ) -> int | None:
     """Return the row for a single task; None if none is left within the limits of the phase."""
     if group.pinned_to is not None:
-        row = room.view.rows.get(group.pinned_to)
+        row = placement_state.view.rows.get(group.pinned_to)
         if row is None or ask.spec.placement.replicas_per_node_max:
             return None
-        return row if room.ranks(ask)[row] < INFEASIBLE_RANK else None
-    return room.first(ask, _full_rows(room, group, ask, phase))
+        return row if placement_state.ranks(ask)[row] < INFEASIBLE_RANK else None
+    return placement_state.first(ask, _full_rows(placement_state, group, ask, phase))
 
 
 def _full_rows(
-    room: PlacementState, group: TaskGroup, ask: TaskRequest, phase: _Phase
+    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest, phase: _Phase
 ) -> NDArray[np.intp] | None:
     """Return the rows that have the most replicas allowed on a node or in a zone; None: none."""
     allowed = ask.spec.placement.replicas_per_node_max or UNLIMITED
     most = min(phase.node_most, allowed)
-    zones = zone_codes(room) if phase.zone_most < UNLIMITED else None
+    zones = zone_codes(placement_state) if phase.zone_most < UNLIMITED else None
     if most == UNLIMITED or (
-        zones is None and room.replicas.count_upper_bound(group.service) < most
+        zones is None and placement_state.replicas.count_upper_bound(group.service) < most
     ):
         return None
-    staying = _staying_replicas(room, group)
+    staying = _staying_replicas(placement_state, group)
     full = [row for row, count in staying.items() if count >= phase.node_most]
     if allowed < UNLIMITED:  # counts tasks that leave as well
-        full += [row for row, count in room.replicas[group.service].items() if count >= allowed]
+        full += [
+            row
+            for row, count in placement_state.replicas[group.service].items()
+            if count >= allowed
+        ]
     barred = np.array(full, dtype=np.intp)
     if zones is not None and staying:
         rows = np.fromiter(staying.keys(), dtype=np.intp, count=len(staying))
@@ -265,14 +275,16 @@ def _full_rows(
     return barred if len(barred) else None
 
 
-def _staying_replicas(room: PlacementState, group: TaskGroup) -> Mapping[int, int]:
+def _staying_replicas(placement_state: PlacementState, group: TaskGroup) -> Mapping[int, int]:
     """Return the number of the service's tasks on each row, without those that leave."""
-    replicas = room.replicas[group.service]
+    replicas = placement_state.replicas[group.service]
     if not group.leaving:
         return replicas
     staying = Counter(replicas)
     staying.subtract(
-        room.view.rows[node_id] for node_id in group.leaving if node_id in room.view.rows
+        placement_state.view.rows[node_id]
+        for node_id in group.leaving
+        if node_id in placement_state.view.rows
     )
     return +staying
 
@@ -288,26 +300,26 @@ class _RowChooser:
 
     def __init__(
         self,
-        room: PlacementState,
+        placement_state: PlacementState,
         group: TaskGroup,
         ask: TaskRequest,
         near: AffinityEffect | None,
         phase: _Phase,
     ) -> None:
-        self._room = room
+        self._room = placement_state
         self._ask = ask
-        staying = _staying_replicas(room, group)
+        staying = _staying_replicas(placement_state, group)
         self._own_rows = np.fromiter(staying.keys(), dtype=np.intp, count=len(staying))
         self._own_counts = np.fromiter(staying.values(), dtype=np.int64, count=len(staying))
-        zones = zone_codes(room) if group.replicas_wanted > 1 else None
+        zones = zone_codes(placement_state) if group.replicas_wanted > 1 else None
         self._caps = list(near.caps) if near is not None else []
         if phase.zone_most < UNLIMITED and zones is not None:
             self._caps.append(DomainLimit(zones, phase.zone_most))
         is_last = phase.node_most == UNLIMITED and group.replicas_wanted > 1
-        self._levels = [np.arange(len(room.view.nodes))] if is_last else []
+        self._levels = [np.arange(len(placement_state.view.nodes))] if is_last else []
         self._levels += [zones] if phase.zone_most == UNLIMITED and zones is not None else []
         self._levels += near.spreads if near is not None else ()
-        self._levels += spread_branches(room, ask.spec.placement.spread_over)
+        self._levels += spread_branches(placement_state, ask.spec.placement.spread_over)
         self._is_stepwise = not all(
             _refines(level, cap.codes) for cap in self._caps for level in self._levels
         )
@@ -363,7 +375,7 @@ class _RowChooser:
         self._ranks = ranks[self._rows]
         self._share_left = None if left is None else left[kept]
         if self._share_left is not None:
-            self._ranks = self._ranks + (_crowding(self._share_left, 0) << CROWD_SHIFT)
+            self._ranks = self._ranks + (_excess_replicas(self._share_left, 0) << CROWD_SHIFT)
         if near is not None and near.cost is not None:
             cost = np.minimum(near.cost[self._rows], COST_MAX)
             self._ranks = self._ranks + (cost << COST_SHIFT)
@@ -540,15 +552,15 @@ def _entries(
     if left is None:
         segment = np.repeat(np.arange(len(seen)), counts) << PRICE_SHIFT
     else:  # each further replica beyond the share outweighs whatever came before it
-        crowd = _crowding(left[owner], number)
-        high += (crowd - _crowding(left[owner], 0)) << CROWD_SHIFT
+        crowd = _excess_replicas(left[owner], number)
+        high += (crowd - _excess_replicas(left[owner], 0)) << CROWD_SHIFT
         is_next = (number == 0) | (crowd > np.roll(crowd, 1))
         segment = np.cumsum(is_next) << PRICE_SHIFT
     highest = np.maximum.accumulate(low + segment) - segment
     return owner, high + highest
 
 
-def _crowding(left: NDArray[np.int64], number: NDArray[np.int64] | int) -> NDArray[np.int64]:
+def _excess_replicas(left: NDArray[np.int64], number: NDArray[np.int64] | int) -> NDArray[np.int64]:
     """Return how far a node is beyond its share with so many tasks of the group, and one more."""
     crowd: NDArray[np.int64] = np.clip(number + 1 - left, 0, CROWD_MAX)
     return crowd
@@ -571,7 +583,7 @@ def _steps_by_amounts(
         at = rows[owner[block]]
         taken = number[block][:, None]
         if ask.policy is PackingPolicy.SPREAD:
-            steps[block] = board.emptiness(ask, at, board.free[at] - taken * ask.amounts)
+            steps[block] = board.spread_loss(ask, at, board.free[at] - taken * ask.amounts)
             continue
         devices = board.gpu_free[at]
         room = board.room[at] - taken * scored
@@ -593,7 +605,7 @@ def _steps_by_devices(
         next_free = subtract_demand(free[alive], ask.amounts)
         next_devices = board.devices_after(ask, at, devices[alive])
         if ask.policy is PackingPolicy.SPREAD:
-            steps[starts[alive] + number] = board.emptiness(ask, at, free[alive])
+            steps[starts[alive] + number] = board.spread_loss(ask, at, free[alive])
         else:
             before = board.worth(at, scoring_amounts(free[alive][:, board.scored]), devices[alive])
             after = board.worth(at, scoring_amounts(next_free[:, board.scored]), next_devices)

@@ -296,7 +296,7 @@ class CapacityBoard:
         """Return the rank of each row; it is only valid where the task fits."""
         ask = kind.ask
         if ask.policy is PackingPolicy.SPREAD:
-            return (self.emptiness(ask, rows, self.free[rows]) << 1) | (self.low[rows] & 1)
+            return (self.spread_loss(ask, rows, self.free[rows]) << 1) | (self.low[rows] & 1)
         if self.has_unknown:
             self._compute_missing_values()
         room = self.room[rows]
@@ -322,7 +322,7 @@ class CapacityBoard:
         is_unused = free[:, TASKS_COLUMN] >= self._view.capacity[rows, TASKS_COLUMN]
         self.low[rows] = (self.low[rows] & -2) | is_unused
 
-    def emptiness(
+    def spread_loss(
         self, ask: TaskRequest, rows: NDArray[np.intp], free: NDArray[np.int64]
     ) -> NDArray[np.int64]:
         """Return the loss for the policy SPREAD: lower the more CPU and memory would be left."""

@@ -75,21 +75,21 @@ _Option: TypeAlias = tuple[_Cost, _Chosen]
 
 
 def plan_evictions(
-    room: PlacementState, group: TaskGroup, slots: Sequence[SlotKey]
+    placement_state: PlacementState, group: TaskGroup, slots: Sequence[SlotKey]
 ) -> list[Eviction]:
     """Return the tasks to evict for these slots, in order, where that helps.
 
     The resources that the slots need are withheld from tasks placed later in the round.
     """
-    ask = room.ask(group)
-    open_rows = np.ones(len(room.view.nodes), dtype=np.bool_)
-    for reason, mask in condition_masks(room, group, ask):
+    ask = placement_state.ask(group)
+    open_rows = np.ones(len(placement_state.view.nodes), dtype=np.bool_)
+    for reason, mask in condition_masks(placement_state, group, ask):
         if reason not in _PREEMPTIBLE_REASONS:
             open_rows &= mask
     options = [
         option
-        for row in sorted(_candidates(room, group))
-        if open_rows[row] and (option := _best_option(room, group, ask, row)) is not None
+        for row in sorted(_candidates(placement_state, group))
+        if open_rows[row] and (option := _best_option(placement_state, group, ask, row)) is not None
     ]
     heapq.heapify(options)
     planned: list[Eviction] = []
@@ -99,36 +99,38 @@ def plan_evictions(
             break
         cost, chosen = heapq.heappop(options)
         row = cost.row
-        node_id = room.view.nodes[row].node_id
+        node_id = placement_state.view.nodes[row].node_id
         planned += [
             Eviction(slot, node_id, victims.service, n * victims.tasks) for victims, n in chosen
         ]
-        _reserve_for_preemptor(room, ask, row, chosen)
+        _reserve_for_preemptor(placement_state, ask, row, chosen)
         if not most and not ask.rules and not ask.ports:  # otherwise only one per node is safe
-            again = _best_option(room, group, ask, row)
+            again = _best_option(placement_state, group, ask, row)
             if again is not None:
                 heapq.heappush(options, again)
     return planned
 
 
-def _candidates(room: PlacementState, group: TaskGroup) -> set[int]:
+def _candidates(placement_state: PlacementState, group: TaskGroup) -> set[int]:
     """Return the rows with tasks that may be displaced."""
-    view = room.view
+    view = placement_state.view
     rows: set[int] = set()
     for service, spec in view.services.items():
-        if _may_preempt(room, group, spec, service):
+        if _may_preempt(placement_state, group, spec, service):
             rows.update(view.rows[node_id] for node_id in view.replicas[service])
     return rows
 
 
-def _victims(room: PlacementState, group: TaskGroup, row: int) -> Iterator[_Victims]:
+def _victims(placement_state: PlacementState, group: TaskGroup, row: int) -> Iterator[_Victims]:
     """Yield the tasks that may be evicted from a node."""
-    view = room.view
+    view = placement_state.view
     node = view.nodes[row]
     for share in node.running:
-        if share.spec is None or not _may_preempt(room, group, share.spec, share.service):
+        if share.spec is None or not _may_preempt(
+            placement_state, group, share.spec, share.service
+        ):
             continue
-        ended = share.ending + room.evicted.get((row, share.service), 0)
+        ended = share.ending + placement_state.evicted.get((row, share.service), 0)
         amounts = reservation_row(share.reservations, view.resources)
         priority = share.spec.dray.priority
         if share.reservations.gpu is None:
@@ -154,16 +156,16 @@ def _devices_of(node: PlacementNode, share: RunningTasks, n_devices: int) -> NDA
 
 
 def _may_preempt(
-    room: PlacementState, group: TaskGroup, spec: ServiceSpec, service: ServiceKey
+    placement_state: PlacementState, group: TaskGroup, spec: ServiceSpec, service: ServiceKey
 ) -> bool:
-    across = room.view.rules.preempts_across_projects
+    across = placement_state.view.rules.preempts_across_projects
     is_lower = spec.dray.priority < group.spec.dray.priority
     return is_lower and (across or service.project == group.service.project)
 
 
-def _stopping_amounts(room: PlacementState, row: int) -> NDArray[np.int64]:
+def _stopping_amounts(placement_state: PlacementState, row: int) -> NDArray[np.int64]:
     """Return the amounts of tasks that are ending already: int64[n_resources]."""
-    view = room.view
+    view = placement_state.view
     total = np.zeros(len(view.resources), dtype=np.int64)
     for share in view.nodes[row].running:
         if share.ending:
@@ -172,19 +174,22 @@ def _stopping_amounts(room: PlacementState, row: int) -> NDArray[np.int64]:
 
 
 def _best_option(
-    room: PlacementState, group: TaskGroup, ask: TaskRequest, row: int
+    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest, row: int
 ) -> _Option | None:
     """Return the cheapest evictions that let one more task fit on a node, or None."""
-    free = subtract_demand(room.board.free[row], -_stopping_amounts(room, row))
-    devices = room.board.gpu_free[row]
-    victims = sorted(_victims(room, group, row), key=lambda victim: victim.priority)
+    free = subtract_demand(
+        placement_state.board.free[row], -_stopping_amounts(placement_state, row)
+    )
+    devices = placement_state.board.gpu_free[row]
+    victims = sorted(_victims(placement_state, group, row), key=lambda victim: victim.priority)
     for highest in sorted({victim.priority for victim in victims} | {_NO_VICTIM_PRIORITY}):
         allowed = [victim for victim in victims if victim.priority <= highest]
         everyone = tuple((victim, victim.count) for victim in allowed)
-        if not _suffices(room, ask, row, free, devices, everyone):
+        if not _fits_after_eviction(placement_state, ask, row, free, devices, everyone):
             continue
         chosen = _fewest_victims(
-            lambda tried: _suffices(room, ask, row, free, devices, tried), allowed
+            lambda tried: _fits_after_eviction(placement_state, ask, row, free, devices, tried),
+            allowed,
         )
         count = sum(n * victim.tasks for victim, n in chosen)
         total = sum(n * victim.tasks * victim.priority for victim, n in chosen)
@@ -192,8 +197,8 @@ def _best_option(
     return None
 
 
-def _suffices(
-    room: PlacementState,
+def _fits_after_eviction(
+    placement_state: PlacementState,
     ask: TaskRequest,
     row: int,
     free: NDArray[np.int64],
@@ -201,18 +206,18 @@ def _suffices(
     chosen: _Chosen,
 ) -> bool:
     """Return whether the task fits after these victims have ended."""
-    after, idle = _after_eviction(free, devices, chosen)
+    after, idle = _free_after_eviction(free, devices, chosen)
     if (after[list(ask.columns)] < ask.amounts[list(ask.columns)]).any():
         return False
     if ask.gpu is None:
         return True
     usable = idle
     if ask.model_ok is not None:
-        usable = np.where(ask.model_ok[room.view.gpu_model[row]], idle, -1)
+        usable = np.where(ask.model_ok[placement_state.view.gpu_model[row]], idle, -1)
     return bool(devices_fit(usable[None, :], ask.gpu.count, ask.gpu.millis_per_gpu)[0])
 
 
-def _after_eviction(
+def _free_after_eviction(
     free: NDArray[np.int64], devices: NDArray[np.int64], chosen: _Chosen
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Return the free amounts and devices after these victims have ended."""
@@ -259,17 +264,21 @@ def _fewest_victims(suffices: Callable[[_Chosen], bool], allowed: list[_Victims]
 
 
 def _reserve_for_preemptor(
-    room: PlacementState, ask: TaskRequest, row: int, chosen: _Chosen
+    placement_state: PlacementState, ask: TaskRequest, row: int, chosen: _Chosen
 ) -> None:
     """Withhold the resources that the task needs from tasks placed later in the round."""
-    free, devices = room.board.free[row], room.board.gpu_free[row]
-    after, idle = _after_eviction(
-        subtract_demand(free, -_stopping_amounts(room, row)), devices, chosen
+    free, devices = placement_state.board.free[row], placement_state.board.gpu_free[row]
+    after, idle = _free_after_eviction(
+        subtract_demand(free, -_stopping_amounts(placement_state, row)), devices, chosen
     )
     left = np.minimum(free, subtract_demand(after, ask.amounts))
     rows = np.array([row], dtype=np.intp)
-    kept = room.board.devices_after(ask, rows, idle[None, :])[0] if ask.gpu is not None else idle
-    room.withhold(row, left, np.minimum(devices, kept))
+    kept = (
+        placement_state.board.devices_after(ask, rows, idle[None, :])[0]
+        if ask.gpu is not None
+        else idle
+    )
+    placement_state.withhold(row, left, np.minimum(devices, kept))
     for victims, n in chosen:
         key = (row, victims.service)
-        room.evicted[key] = room.evicted.get(key, 0) + n * victims.tasks
+        placement_state.evicted[key] = placement_state.evicted.get(key, 0) + n * victims.tasks

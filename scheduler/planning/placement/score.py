@@ -262,14 +262,14 @@ def capacity_value(
         mix: The cluster's mix of tasks.
     """
     if len(room) <= BLOCK_ROWS:
-        return _worth_of(room, devices, models, mix)
+        return _capacity_value(room, devices, models, mix)
     blocks = [slice(at, at + BLOCK_ROWS) for at in range(0, len(room), BLOCK_ROWS)]
     return np.concatenate(
-        [_worth_of(room[block], devices[block], models[block], mix) for block in blocks]
+        [_capacity_value(room[block], devices[block], models[block], mix) for block in blocks]
     )
 
 
-def _worth_of(
+def _capacity_value(
     room: NDArray[np.float64], devices: NDArray[np.int64], models: NDArray[np.int64], mix: TaskMix
 ) -> NDArray[np.float64]:
     counts = room[:, :1] * mix.per_unit[0]

@@ -48,23 +48,23 @@ MOVE_GOALS: Final = {
 
 
 def add_next_moves(
-    situation: PlanningContext, fleet: NodeColumns, run: MovesRun
+    context: PlanningContext, node_columns: NodeColumns, run: MovesRun
 ) -> tuple[MovesRun, bool]:
     """Return a run with the moves that may begin now, and whether others wait for a budget.
 
     Args:
-        situation: What is stored and reported.
-        fleet: Keeps the nodes' columns from one call to the next; changed.
+        context: What is stored and reported.
+        node_columns: Keeps the nodes' columns from one call to the next; changed.
         run: The run.
     """
     free = min(CONCURRENT_MOVES_MAX - len(run.moves), run.moves_left)
     if free <= 0:
         return run, False
-    snapshot = situation.snapshot
-    stays = unmovable_services(snapshot, situation.observed, _may_move(snapshot, run)) | set(
+    snapshot = context.snapshot
+    stays = unmovable_services(snapshot, context.observed, _may_move(snapshot, run)) | set(
         run.left_alone
     )
-    view = fleet.view(snapshot_after_moves(snapshot, run.moves), situation.observed)
+    view = node_columns.view(snapshot_after_moves(snapshot, run.moves), context.observed)
     is_even = run.goal is RebalanceGoal.EVEN
     budget_moves = min(run.moves_left, PLANNED_MOVES_MAX) if is_even else run.moves_left
     planned: Sequence[Move] = plan_moves(view, budget_moves, MOVE_GOALS[run.goal], stays).moves
@@ -79,16 +79,16 @@ def add_next_moves(
         if len(chosen) == free:
             break
         if move.service not in disturbed:  # cached: slow for a large service
-            disturbed[move.service] = _disrupted_slots(situation, move.service)
-        next_move = _start_move(situation, (*run.moves, *chosen), move, disturbed[move.service])
+            disturbed[move.service] = _disrupted_slots(context, move.service)
+        next_move = _start_move(context, (*run.moves, *chosen), move, disturbed[move.service])
         chosen += () if next_move is None else (next_move,)
     run = replace(run, moves=(*run.moves, *chosen), moves_left=run.moves_left - len(chosen))
     return run, len(chosen) < len(planned)
 
 
-def tasks_of(situation: PlanningContext, slot: SlotKey) -> list[AssignedTask]:
+def tasks_of(context: PlanningContext, slot: SlotKey) -> list[AssignedTask]:
     """Return the tasks of a slot that are not told to stop."""
-    items = situation.held.get(slot.service_key, {}).get(slot.slot, ())
+    items = context.held.get(slot.service_key, {}).get(slot.slot, ())
     return [item for item in items if not item.task.stop]
 
 
@@ -100,21 +100,21 @@ def _may_move(snapshot: Snapshot, run: MovesRun) -> Callable[[RebalanceMode | No
     return lambda mode: (mode or general) is RebalanceMode.ON
 
 
-def _slots(situation: PlanningContext, service: ServiceKey) -> list[SlotKey]:
+def _slots(context: PlanningContext, service: ServiceKey) -> list[SlotKey]:
     """Return the slots of a service, the highest first, as plans name them."""
-    record = situation.snapshot.services.get(service)
+    record = context.snapshot.services.get(service)
     numbers = range(0 if record is None else record.spec.mode.replicas, 0, -1)
     return [SlotKey(service.project, service.service, number) for number in numbers]
 
 
-def _disrupted_slots(situation: PlanningContext, service: ServiceKey) -> frozenset[SlotKey]:
+def _disrupted_slots(context: PlanningContext, service: ServiceKey) -> frozenset[SlotKey]:
     """Return the slots of a service that do not serve, or are being moved."""
-    slots = _slots(situation, service)
-    return frozenset(slot for slot in slots if is_disrupted(situation, tasks_of(situation, slot)))
+    slots = _slots(context, service)
+    return frozenset(slot for slot in slots if is_disrupted(context, tasks_of(context, slot)))
 
 
 def _start_move(
-    situation: PlanningContext,
+    context: PlanningContext,
     under_way: Sequence[TaskMove],
     move: Move,
     disturbed: frozenset[SlotKey],
@@ -123,19 +123,19 @@ def _start_move(
 
     Nothing goes to a node that others are leaving: their capacity is free only later.
     """
-    slots = _slots(situation, move.service)
+    slots = _slots(context, move.service)
     if not slots or any(other.from_node == move.to_node for other in under_way):
         return None
-    target = situation.snapshot.assignments.get(move.to_node)
+    target = context.snapshot.assignments.get(move.to_node)
     if target is not None and any(task.stop for task in target.tasks):
         return None
     busy = disturbed | {other.slot for other in under_way if other.slot.service_key == move.service}
-    budget = situation.snapshot.services[move.service].spec.dray.unavailable_max
+    budget = context.snapshot.services[move.service].spec.dray.unavailable_max
     if len(busy) >= (math.ceil(len(slots) / _DEFAULT_BUDGET_DIVISOR) if budget is None else budget):
         return None
     for slot in slots:
-        if slot not in busy and (item := tasks_of(situation, slot)[0]).node_id == move.from_node:
-            now_unix_s = situation.now_unix_s
+        if slot not in busy and (item := tasks_of(context, slot)[0]).node_id == move.from_node:
+            now_unix_s = context.now_unix_s
             return TaskMove(slot, item.task.task_id, move.from_node, move.to_node, now_unix_s)
     return None
 

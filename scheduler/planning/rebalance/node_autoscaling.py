@@ -88,7 +88,7 @@ class NodeRecommender:
                 {waits[name]: waiting[waits[name]] for name in names}
             )
             self._nodes_at_scale_up = frozenset(snapshot.nodes)
-            reasons = {slot.service_key: why for slot, why in pending.items()}
+            reasons = {slot.service_key: reason for slot, reason in pending.items()}
             services = (
                 _describe_service(snapshot, waits[name], waiting, reasons) for name in names
             )

@@ -66,42 +66,42 @@ class RebalancingStep:
     events: tuple[EventDraft, ...] = ()
 
 
-def advance_rebalancing(situation: PlanningContext, fleet: NodeColumns) -> RebalancingStep:
+def advance_rebalancing(context: PlanningContext, node_columns: NodeColumns) -> RebalancingStep:
     """Return what to store next; the record as it is if nothing changes.
 
     Args:
-        situation: The store, the reports and the time.
-        fleet: Keeps the nodes' columns from one call to the next; changed.
+        context: The store, the reports and the time.
+        node_columns: Keeps the nodes' columns from one call to the next; changed.
     """
-    asked = situation.snapshot.rebalancing or RebalancingRecord()
-    record = situation.snapshot.moves or MovesRecord(node_ids=schedulable_nodes(situation))
-    record = replace(record, node_ids=retained_nodes(situation, record))
+    asked = context.snapshot.rebalancing or RebalancingRecord()
+    record = context.snapshot.moves or MovesRecord(node_ids=schedulable_nodes(context))
+    record = replace(record, node_ids=retained_nodes(context, record))
     if asked.order is not None and asked.order.run_id != record.order_id:
-        record = _start_requested_run(situation, record, asked.order)
+        record = _start_requested_run(context, record, asked.order)
     if record.run is None or record.run.ended_unix_s:
-        cause = find_trigger(situation, asked, record)
+        cause = find_trigger(context, asked, record)
         return (
             RebalancingStep(record)
             if cause is None
-            else _start_automatic_run(situation, fleet, record, cause)
+            else _start_automatic_run(context, node_columns, record, cause)
         )
-    run = _settle_moves(situation, record.run)
-    is_late = run.is_automatic and not is_in_time_window(asked.settings, situation.now_unix_s)
+    run = _settle_moves(context, record.run)
+    is_late = run.is_automatic and not is_in_time_window(asked.settings, context.now_unix_s)
     if asked.stopped == run.run_id or is_late:
         run = replace(run, moves_left=0)
-    run, is_waiting = add_next_moves(situation, fleet, run)
-    waits = is_waiting and situation.now_unix_s - run.started_unix_s < BUDGET_WAIT_TIMEOUT_S
+    run, is_waiting = add_next_moves(context, node_columns, run)
+    waits = is_waiting and context.now_unix_s - run.started_unix_s < BUDGET_WAIT_TIMEOUT_S
     if run.moves or waits:
         return RebalancingStep(replace(record, run=run))
-    run = replace(run, ended_unix_s=situation.now_unix_s)
-    record = replace(record, run=run, node_ids=schedulable_nodes(situation))
+    run = replace(run, ended_unix_s=context.now_unix_s)
+    record = replace(record, run=run, node_ids=schedulable_nodes(context))
     return RebalancingStep(
         record, (_cluster_event(f"rebalancing has ended: {_summary(run)}", "rebalanced"),)
     )
 
 
 def _start_requested_run(
-    situation: PlanningContext, record: MovesRecord, order: RebalanceOrder
+    context: PlanningContext, record: MovesRecord, order: RebalanceOrder
 ) -> MovesRecord:
     """Return the record with a run that a user requested; moves in progress continue."""
     run = MovesRun(
@@ -109,7 +109,7 @@ def _start_requested_run(
         order.goal,
         reason="asked for",
         by=order.by,
-        started_unix_s=situation.now_unix_s,
+        started_unix_s=context.now_unix_s,
         moves_left=order.moves_max,
         moves=() if record.run is None else record.run.moves,
     )
@@ -117,34 +117,37 @@ def _start_requested_run(
 
 
 def _start_automatic_run(
-    situation: PlanningContext, fleet: NodeColumns, record: MovesRecord, cause: RebalanceTrigger
+    context: PlanningContext,
+    node_columns: NodeColumns,
+    record: MovesRecord,
+    cause: RebalanceTrigger,
 ) -> RebalancingStep:
     """Return the record with a new automatic run, if there is anything to move."""
-    snapshot = situation.snapshot
+    snapshot = context.snapshot
     settings = (snapshot.rebalancing or RebalancingRecord()).settings
     if cause is RebalanceTrigger.TIME:
-        record = replace(record, looked_unix_s=situation.now_unix_s)
+        record = replace(record, looked_unix_s=context.now_unix_s)
     run = MovesRun(
-        RequestId(situation.ids.new()),
+        RequestId(context.ids.new()),
         settings.goal,
         is_automatic=True,
         reason=cause.value,
-        started_unix_s=situation.now_unix_s,
+        started_unix_s=context.now_unix_s,
         moves_left=AUTOMATIC_MOVES_MAX,
     )
-    run, is_waiting = add_next_moves(situation, fleet, run)
+    run, is_waiting = add_next_moves(context, node_columns, run)
     if run.moves or is_waiting:
         event = _cluster_event(
             f"tasks are moved to balance the nodes: {cause.value}", "rebalancing"
         )
         return RebalancingStep(replace(record, run=run), (event,))
-    record = replace(record, node_ids=schedulable_nodes(situation))
+    record = replace(record, node_ids=schedulable_nodes(context))
     if settings.mode is not RebalanceMode.SUGGEST:
         return RebalancingStep(record)
     stays = unmovable_services(
-        snapshot, situation.observed, lambda mode: mode is not RebalanceMode.OFF
+        snapshot, context.observed, lambda mode: mode is not RebalanceMode.OFF
     )
-    view = fleet.view(snapshot_after_moves(snapshot), situation.observed)
+    view = node_columns.view(snapshot_after_moves(snapshot), context.observed)
     count = len(plan_moves(view, PLANNED_MOVES_MAX, MOVE_GOALS[settings.goal], stays).moves)
     if not count:
         return RebalancingStep(record)
@@ -152,22 +155,22 @@ def _start_automatic_run(
     return RebalancingStep(record, (_cluster_event(message, "rebalancing suggested"),))
 
 
-def _settle_moves(situation: PlanningContext, run: MovesRun) -> MovesRun:
+def _settle_moves(context: PlanningContext, run: MovesRun) -> MovesRun:
     """Return a run with the moves that are still under way, and the others counted."""
     left: list[TaskMove] = []
     alone = set(run.left_alone)
     moved, failed = run.moved, run.failed
     for move in run.moves:
-        live = tasks_of(situation, move.slot)
+        live = tasks_of(context, move.slot)
         others = [item for item in live if item.task.task_id != move.task_id]
-        age_s = abs(situation.now_unix_s - move.since_unix_s)  # the clock may have been set back
+        age_s = abs(context.now_unix_s - move.since_unix_s)  # the clock may have been set back
         if len(others) == len(live):  # the old task has ended
             moved += bool(others) and not move.is_given_up
         elif move.is_given_up:
             left += [move] if others else []
         elif others and (
             age_s >= REPLACEMENT_READY_TIMEOUT_S
-            or any(_has_failed(situation, replacement) for replacement in others)
+            or any(_has_failed(context, replacement) for replacement in others)
         ):
             left.append(replace(move, is_given_up=True))
             alone.add(move.slot.service_key)
@@ -181,11 +184,11 @@ def _settle_moves(situation: PlanningContext, run: MovesRun) -> MovesRun:
     )
 
 
-def _has_failed(situation: PlanningContext, item: AssignedTask) -> bool:
+def _has_failed(context: PlanningContext, item: AssignedTask) -> bool:
     """Return whether a replacement has exited at least once, is unhealthy, or is lost."""
-    attempt = situation.attempt(item)
+    attempt = context.attempt(item)
     if attempt is None:
-        return situation.is_down(item.node_id)
+        return context.is_down(item.node_id)
     has_ended = attempt.state in TERMINAL_ATTEMPT_STATES or attempt.attempt > 1
     return has_ended or attempt.health is Health.UNHEALTHY
 

@@ -38,35 +38,35 @@ class RebalanceTrigger(enum.Enum):
     TIME = "the set time of day has come"
 
 
-def is_due(situation: PlanningContext) -> bool:
+def is_due(context: PlanningContext) -> bool:
     """Return whether rebalancing has work to do. The planning context needs no tasks."""
-    record = situation.snapshot.moves
-    requested = situation.snapshot.rebalancing or RebalancingRecord()
+    record = context.snapshot.moves
+    requested = context.snapshot.rebalancing or RebalancingRecord()
     if requested.order is not None and (
         record is None or requested.order.run_id != record.order_id
     ):
         return True
     if record is None:  # the nodes that are there now are not new
-        return _is_stable(situation)
+        return _is_stable(context)
     if record.run is not None and not record.run.ended_unix_s:
         return True
-    is_same = retained_nodes(situation, record) == record.node_ids
-    return not is_same or find_trigger(situation, requested, record) is not None
+    is_same = retained_nodes(context, record) == record.node_ids
+    return not is_same or find_trigger(context, requested, record) is not None
 
 
 def find_trigger(
-    situation: PlanningContext, asked: RebalancingRecord, record: MovesRecord
+    context: PlanningContext, asked: RebalancingRecord, record: MovesRecord
 ) -> RebalanceTrigger | None:
     """Return the trigger for rebalancing now; None if there is none or the cluster is unstable."""
-    now_unix_s = situation.now_unix_s
+    now_unix_s = context.now_unix_s
     if not is_in_time_window(asked.settings, now_unix_s):
         return None
     length_s, since_s = _time_window(asked.settings, now_unix_s)
-    is_new = not set(schedulable_nodes(situation)) <= set(record.node_ids)
+    is_new = not set(schedulable_nodes(context)) <= set(record.node_ids)
     # A time far in the future comes from a clock that was ahead.
     is_recent = now_unix_s - since_s <= record.looked_unix_s <= now_unix_s + _DAY_S
     is_time = length_s > 0 and not is_recent
-    if not (is_new or is_time) or not _is_stable(situation):
+    if not (is_new or is_time) or not _is_stable(context):
         return None
     return RebalanceTrigger.NODES if is_new else RebalanceTrigger.TIME
 
@@ -83,32 +83,32 @@ def _time_window(settings: RebalanceSettings, now_unix_s: float) -> tuple[float,
     return length_s, (now_unix_s - settings.from_minute * _MINUTE_S) % _DAY_S
 
 
-def schedulable_nodes(situation: PlanningContext) -> tuple[NodeId, ...]:
+def schedulable_nodes(context: PlanningContext) -> tuple[NodeId, ...]:
     """Return the nodes that take new tasks."""
-    return tuple(sorted(filter(situation.accepts_new, situation.snapshot.nodes)))
+    return tuple(sorted(filter(context.accepts_new, context.snapshot.nodes)))
 
 
-def retained_nodes(situation: PlanningContext, record: MovesRecord) -> tuple[NodeId, ...]:
+def retained_nodes(context: PlanningContext, record: MovesRecord) -> tuple[NodeId, ...]:
     """Return the record's nodes that are still registered, and neither down nor drained."""
     return tuple(
         node_id
         for node_id in record.node_ids
-        if situation.is_registered(node_id)
-        and not situation.is_down(node_id)
-        and not situation.is_drained(node_id)
+        if context.is_registered(node_id)
+        and not context.is_down(node_id)
+        and not context.is_drained(node_id)
     )
 
 
-def _is_stable(situation: PlanningContext) -> bool:
+def _is_stable(context: PlanningContext) -> bool:
     """Return whether all node conditions are known and settled, and no update is in progress."""
-    nodes = [situation.node(node_id) for node_id in situation.snapshot.nodes]
+    nodes = [context.node(node_id) for node_id in context.snapshot.nodes]
     is_settled = all(
         node is not None
         and node.condition is not NodeCondition.UNKNOWN
-        and situation.now_unix_s - node.since_unix_s >= STABLE_AFTER_S
+        and context.now_unix_s - node.since_unix_s >= STABLE_AFTER_S
         for node in nodes
     )
-    rollouts = situation.snapshot.rollouts.values()
+    rollouts = context.snapshot.rollouts.values()
     return (
         bool(nodes)
         and is_settled

@@ -86,8 +86,8 @@ def damage_of(snapshot: Snapshot) -> Damage:
 
 def describe_damage(snapshot: Snapshot, key: str) -> str:
     """Return the reason why a value cannot be read, with its key, for users."""
-    why = snapshot.damaged[key]
-    return why if key in why else f"{key} cannot be read: {why}"
+    reason = snapshot.damaged[key]
+    return reason if key in reason else f"{key} cannot be read: {reason}"
 
 
 def has_damaged_assignment(snapshot: Snapshot, node_id: NodeId) -> bool:

@@ -15,15 +15,15 @@ __all__ = ["FAILOVER_DELAY", "describe_failover_delays", "is_stuck"]
 FAILOVER_DELAY: Final = "(failover delay)"  # ends each note about one
 
 
-def is_stuck(situation: PlanningContext, spec: ServiceSpec, item: AssignedTask) -> bool:
+def is_stuck(context: PlanningContext, spec: ServiceSpec, item: AssignedTask) -> bool:
     """Return whether a task does not serve, and cannot until its node's Docker Engine responds.
 
     A job or a service without restarts that has started is never stuck: only the engine knows
     whether it has done its work.
     """
-    if not situation.is_engine_unavailable(item.node_id) or situation.has_reported_end(item):
+    if not context.is_engine_unavailable(item.node_id) or context.has_reported_end(item):
         return False
-    attempt = situation.attempt(item)
+    attempt = context.attempt(item)
     if attempt is None:
         return False
     if attempt.state is not AttemptState.RUNNING:
@@ -32,16 +32,16 @@ def is_stuck(situation: PlanningContext, spec: ServiceSpec, item: AssignedTask) 
     return not runs_once and attempt.health in (Health.STARTING, Health.UNHEALTHY)
 
 
-def describe_failover_delays(situation: PlanningContext, service: ServiceKey) -> Iterator[str]:
+def describe_failover_delays(context: PlanningContext, service: ServiceKey) -> Iterator[str]:
     """Yield a sentence for each node that is down, and that the service still waits for."""
-    if not situation.snapshot.node_verdicts:
+    if not context.snapshot.node_verdicts:
         return  # no node is down, so skip scanning the tasks
-    slots = situation.held.get(service, {}).values()
+    slots = context.held.get(service, {}).values()
     for node_id in sorted({item.node_id for items in slots for item in items}):
-        due_unix_s = situation.failover_at(node_id, service)
-        if due_unix_s is not None and not situation.has_passed(due_unix_s):
+        due_unix_s = context.failover_at(node_id, service)
+        if due_unix_s is not None and not context.has_passed(due_unix_s):
             due = datetime.fromtimestamp(due_unix_s, UTC)
             yield (
-                f"node {situation.node_name(node_id)} is down; its tasks are not replaced before "
+                f"node {context.node_name(node_id)} is down; its tasks are not replaced before "
                 f"{due:%H:%M:%S} UTC {FAILOVER_DELAY}"
             )

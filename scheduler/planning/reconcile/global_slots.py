@@ -32,7 +32,7 @@ NODE_RETURN_TIMEOUT_S: Final = 300.0  # after the failover delay; outlasts the r
 
 
 def global_slot_nodes(
-    situation: PlanningContext,
+    context: PlanningContext,
     record: ServiceRecord,
     held: Mapping[int, list[AssignedTask]],
     before: ServiceRecord | None = None,
@@ -40,98 +40,98 @@ def global_slot_nodes(
     """Return the nodes by slot: a slot has the number of its node's subnet, from 1.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         record: The revision that tasks are updated to.
         held: The service's tasks by slot.
         before: The revision for nodes without a task; None: the same.
     """
     homes = {}
-    range_cidr = situation.snapshot.cluster.range_cidr
-    for node_id in sorted(situation.snapshot.nodes):
-        node = situation.snapshot.nodes[node_id]
+    range_cidr = context.snapshot.cluster.range_cidr
+    for node_id in sorted(context.snapshot.nodes):
+        node = context.snapshot.nodes[node_id]
         number = subnet_number(range_cidr, node.subnet) + 1
         has_task = any(
             item.node_id == node_id and not item.task.stop for item in held.get(number, [])
         )
         revision = record if has_task or before is None else before
-        if _should_have_task(situation, revision, node_id, has_task=has_task):
+        if _should_have_task(context, revision, node_id, has_task=has_task):
             homes[number] = node_id
     return homes
 
 
-def node_slot_numbers(situation: PlanningContext) -> set[int]:
+def node_slot_numbers(context: PlanningContext) -> set[int]:
     """Return the numbers of all registered nodes' slots."""
-    range_cidr = situation.snapshot.cluster.range_cidr
-    nodes = situation.snapshot.nodes.values()
+    range_cidr = context.snapshot.cluster.range_cidr
+    nodes = context.snapshot.nodes.values()
     return {subnet_number(range_cidr, node.subnet) + 1 for node in nodes}
 
 
 def _should_have_task(
-    situation: PlanningContext, record: ServiceRecord, node_id: NodeId, *, has_task: bool
+    context: PlanningContext, record: ServiceRecord, node_id: NodeId, *, has_task: bool
 ) -> bool:
     """Return whether a node should have a task; an unknown node keeps what it has."""
-    if situation.is_down(node_id) or situation.is_drained(node_id):
+    if context.is_down(node_id) or context.is_drained(node_id):
         return False
-    observed = situation.node(node_id)
+    observed = context.node(node_id)
     if observed is None or observed.info is None:
         return has_task
-    node = situation.snapshot.nodes[node_id]
+    node = context.snapshot.nodes[node_id]
     if not is_eligible(record.spec, node, observed.info, has_task=has_task):
         return False
-    return has_task or situation.accepts_new(node_id)
+    return has_task or context.accepts_new(node_id)
 
 
-def global_stop_reason(situation: PlanningContext, items: list[AssignedTask]) -> ActionReason:
+def global_stop_reason(context: PlanningContext, items: list[AssignedTask]) -> ActionReason:
     """Return the reason why a slot of a global service must end."""
     node_id = items[0].node_id
-    if not situation.is_registered(node_id):
+    if not context.is_registered(node_id):
         return ActionReason.NODE_REMOVED
-    if situation.is_down(node_id):
+    if context.is_down(node_id):
         return ActionReason.NODE_DOWN
-    if situation.is_drained(node_id):
+    if context.is_drained(node_id):
         return ActionReason.NODE_DRAINED
     return ActionReason.NODE_UNSUITABLE
 
 
-def awaits_node(situation: PlanningContext, runs: ServiceRecord, item: AssignedTask) -> bool:
+def awaits_node(context: PlanningContext, runs: ServiceRecord, item: AssignedTask) -> bool:
     """Return whether a task stays assigned to a node that is down, to keep running if it returns.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         runs: The revision that tasks are updated to.
         item: The task.
     """
     key = item.task.slot.service_key
-    failover_unix_s = situation.failover_at(item.node_id, key)
+    failover_unix_s = context.failover_at(item.node_id, key)
     return (
         failover_unix_s is not None
         and not item.task.stop
-        and situation.is_registered(item.node_id)
-        and not situation.is_drained(item.node_id)
-        and situation.are_revisions_equivalent(key, item.task.service_revision, runs.revision)
-        and not situation.has_passed(failover_unix_s + NODE_RETURN_TIMEOUT_S)
+        and context.is_registered(item.node_id)
+        and not context.is_drained(item.node_id)
+        and context.are_revisions_equivalent(key, item.task.service_revision, runs.revision)
+        and not context.has_passed(failover_unix_s + NODE_RETURN_TIMEOUT_S)
     )
 
 
-def outlasts_update(situation: PlanningContext, runs: ServiceRecord, item: AssignedTask) -> bool:
+def outlasts_update(context: PlanningContext, runs: ServiceRecord, item: AssignedTask) -> bool:
     """Return whether a task keeps running on a node that the new revision does not use.
 
     That is the case if its own revision would still use the node.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         runs: The revision that tasks are updated to, and that has not run well yet.
         item: The task.
     """
     key = ServiceKey(runs.project, runs.spec.name)
-    record = situation.snapshot.service_revision(key, item.task.service_revision)
+    record = context.snapshot.service_revision(key, item.task.service_revision)
     return (
         record is not None
         and record.revision < runs.revision
         and record.spec.mode.kind is ServiceModeKind.GLOBAL
         and not item.task.stop
-        and not situation.has_reported_end(item)
-        and not situation.are_revisions_equivalent(key, record.revision, runs.revision)
-        and situation.is_registered(item.node_id)
-        and _should_have_task(situation, record, item.node_id, has_task=True)
+        and not context.has_reported_end(item)
+        and not context.are_revisions_equivalent(key, record.revision, runs.revision)
+        and context.is_registered(item.node_id)
+        and _should_have_task(context, record, item.node_id, has_task=True)
     )

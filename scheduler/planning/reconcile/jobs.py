@@ -63,17 +63,17 @@ _REMOVED_REASON: Final = "its job was removed"
 
 
 def plan_scheduled_job(
-    situation: PlanningContext, key: ServiceKey, record: ServiceRecord
+    context: PlanningContext, key: ServiceKey, record: ServiceRecord
 ) -> ServicePlan:
     """Return the plan of a job that has tasks only in its runs."""
     plan = ServicePlan()
-    for items in situation.held.get(key, {}).values():  # from before it was such a job
-        plan.ends += stop_or_forget_tasks(situation, items, ActionReason.NEW_REVISION)
-    rollout = situation.snapshot.rollouts.get(key)
+    for items in context.held.get(key, {}).values():  # from before it was such a job
+        plan.ends += stop_or_forget_tasks(context, items, ActionReason.NEW_REVISION)
+    rollout = context.snapshot.rollouts.get(key)
     if rollout is not None:
         plan.verdicts.append(VerdictDrop(rollout, "only its runs have tasks"))
     if record.spec.mode.kind not in GLOBAL_KINDS and not record.spec.mode.replicas:
-        stored = situation.snapshot.cron_verdicts.get(key)
+        stored = context.snapshot.cron_verdicts.get(key)
         plan.verdicts += (
             [VerdictDrop(stored, "it had no replicas, and starts again with the new number")]
             if stored
@@ -81,31 +81,31 @@ def plan_scheduled_job(
         )
     elif record.spec.dray.schedule != ONLY_BY_HAND:
         try:
-            _plan_ticks(situation, key, record, plan)
+            _plan_ticks(context, key, record, plan)
         except InvalidRequest as error:
             plan.notes.append(Note(subject_of(key), f"does not run: {error.message}"))
     return plan
 
 
 def _plan_ticks(
-    situation: PlanningContext, key: ServiceKey, record: ServiceRecord, plan: ServicePlan
+    context: PlanningContext, key: ServiceKey, record: ServiceRecord, plan: ServicePlan
 ) -> None:
     """Decide what is due. A schedule is counted from when it was applied."""
-    dray, now_unix_s = record.spec.dray, situation.now_unix_s
+    dray, now_unix_s = record.spec.dray, context.now_unix_s
     schedule = Schedule.of(dray.schedule, dray.schedule_timezone)
     schedule_text = f"{dray.schedule} {dray.schedule_timezone}".strip()
-    stored = situation.snapshot.cron_verdicts.get(key)
+    stored = context.snapshot.cron_verdicts.get(key)
     if stored is None or stored.schedule != schedule_text:
         known = CronVerdict(key, _applied_unix_s(record, now_unix_s), schedule_text)
-    elif situation.observed.is_clock_set_back and is_misdated(
+    elif context.observed.is_clock_set_back and is_misdated(
         schedule, stored.tick_unix_s, now_unix_s
     ):
         known = CronVerdict(key, now_unix_s, schedule_text)
-    elif _may_clock_be_behind(situation, stored):
+    elif _may_clock_be_behind(context, stored):
         return
     else:
         known = stored
-    ticks = _advance_schedule(situation, record, schedule, known, plan)
+    ticks = _advance_schedule(context, record, schedule, known, plan)
     verdict = CronVerdict(
         key,
         ticks.until_unix_s,
@@ -118,22 +118,22 @@ def _plan_ticks(
         plan.verdicts.append(VerdictPut(verdict, "ticks decided"))
     following = schedule.after(max(now_unix_s, verdict.tick_unix_s))
     if following is not None:
-        situation.wake_at(following)
+        context.wake_at(following)
 
 
 def _advance_schedule(
-    situation: PlanningContext,
+    context: PlanningContext,
     record: ServiceRecord,
     schedule: Schedule,
     known: CronVerdict,
     plan: ServicePlan,
 ) -> TickState:
     """Return what becomes of the due ticks, and plan the runs that they start and end."""
-    key, dray, now_unix_s = known.service, record.spec.dray, situation.now_unix_s
-    runs = situation.runs_of(key)
-    ahead_max_s = MISSED_AFTER_S if situation.observed.is_clock_set_back else CLOCK_AHEAD_MAX_S
+    key, dray, now_unix_s = known.service, record.spec.dray, context.now_unix_s
+    runs = context.runs_of(key)
+    ahead_max_s = MISSED_AFTER_S if context.observed.is_clock_set_back else CLOCK_AHEAD_MAX_S
     before = _recover_tick_state(known, runs, now_unix_s + ahead_max_s)
-    progress = [progress_of(situation, active, _slots(situation, active)) for active in runs]
+    progress = [progress_of(context, active, _slots(context, active)) for active in runs]
     suspects = [
         (active, state)
         for active, state in zip(runs, progress, strict=True)
@@ -151,7 +151,7 @@ def _advance_schedule(
             if state.obstacle or state.retried_unix_s >= ticks.waits_unix_s
         ]
     if ticks.run_unix_s:
-        run = JobRun(key.service, next_run_number(situation.snapshot, key), ticks.run_unix_s)
+        run = JobRun(key.service, next_run_number(context.snapshot, key), ticks.run_unix_s)
         plan.verdicts.append(RunPut(build_run_service(record, run, now_unix_s), "scheduled"))
     if ticks.ends_run:
         plan.verdicts += _stop_scheduled_runs(runs)
@@ -167,13 +167,13 @@ def _applied_unix_s(record: ServiceRecord, now_unix_s: float) -> float:
     return record.created_unix_s if is_recent else now_unix_s
 
 
-def _may_clock_be_behind(situation: PlanningContext, stored: CronVerdict) -> bool:
+def _may_clock_be_behind(context: PlanningContext, stored: CronVerdict) -> bool:
     """Return whether the leader's clock may be hours behind, as on a host that has just booted.
 
     The alternative is that an earlier leader's clock was ahead. Resetting the schedule too soon
     would repeat old ticks.
     """
-    leader, now_unix_s = situation.snapshot.leader, situation.now_unix_s
+    leader, now_unix_s = context.snapshot.leader, context.now_unix_s
     if leader is None or stored.tick_unix_s <= now_unix_s + CLOCK_AHEAD_MAX_S:
         return False
     return 0.0 <= now_unix_s - leader.record.since_unix_s < CLOCK_SYNC_GRACE_S
@@ -210,70 +210,70 @@ def _stop_run(record: ServiceRecord, reason: str) -> RunPut:
 # ---- runs
 
 
-def plan_run(situation: PlanningContext, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
+def plan_run(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
     """Plan a run: reconcile it as a job, stop it early, or record its result when it finishes."""
     run = record.spec.dray.run
     assert run is not None, key
-    plan = plan_service(situation, key, record)
-    is_orphan = ServiceKey(key.project, run.job) not in situation.snapshot.services
-    why = _REMOVED_REASON if is_orphan else run.stopped
-    verdicts = situation.snapshot.job_verdicts
-    slots = [SlotKey(key.project, key.service, number) for number in _slots(situation, record)]
+    plan = plan_service(context, key, record)
+    is_orphan = ServiceKey(key.project, run.job) not in context.snapshot.services
+    reason = _REMOVED_REASON if is_orphan else run.stopped
+    verdicts = context.snapshot.job_verdicts
+    slots = [SlotKey(key.project, key.service, number) for number in _slots(context, record)]
     unfinished = [slot for slot in slots if slot not in verdicts]
-    if unfinished and why:
+    if unfinished and reason:
         plan.begins = []
         plan.verdicts += [
-            VerdictPut(_stopped_verdict(situation, slot, why), why) for slot in unfinished
+            VerdictPut(_stopped_verdict(context, slot, reason), reason) for slot in unfinished
         ]
     is_single = record.spec.dray.singleton
     has_ended = all(
-        situation.has_ended(item, is_singleton=is_single)
-        for items in situation.held.get(key, {}).values()
+        context.has_ended(item, is_singleton=is_single)
+        for items in context.held.get(key, {}).values()
         for item in items
     )
-    is_over = not unfinished and has_ended and _are_slots_known(situation, record)
+    is_over = not unfinished and has_ended and _are_slots_known(context, record)
     if is_over:
         if not is_orphan:
             plan.verdicts += _record_run_history(
-                situation, record, run, [verdicts[slot] for slot in slots]
+                context, record, run, [verdicts[slot] for slot in slots]
             )
         plan.verdicts.append(RunDrop(record, "it is over"))
     return plan
 
 
-def _slots(situation: PlanningContext, record: ServiceRecord) -> Iterable[int]:
+def _slots(context: PlanningContext, record: ServiceRecord) -> Iterable[int]:
     if record.spec.mode.kind in GLOBAL_KINDS:
         key = ServiceKey(record.project, record.spec.name)
-        return sorted(global_slot_nodes(situation, record, situation.held.get(key, {})))
+        return sorted(global_slot_nodes(context, record, context.held.get(key, {})))
     return range(1, record.spec.mode.replicas + 1)
 
 
-def _are_slots_known(situation: PlanningContext, record: ServiceRecord) -> bool:
+def _are_slots_known(context: PlanningContext, record: ServiceRecord) -> bool:
     """Return whether every slot of a run is known: of a global one, every node is."""
     if record.spec.mode.kind not in GLOBAL_KINDS:
         return True
-    nodes = [situation.node(node_id) for node_id in situation.snapshot.nodes]
+    nodes = [context.node(node_id) for node_id in context.snapshot.nodes]
     return all(node and (node.info or node.condition is NodeCondition.DOWN) for node in nodes)
 
 
-def _stopped_verdict(situation: PlanningContext, slot: SlotKey, why: str) -> JobVerdict:
+def _stopped_verdict(context: PlanningContext, slot: SlotKey, reason: str) -> JobVerdict:
     """Return the result of a slot that is ended early; its task is told to stop after that."""
-    record = situation.snapshot.services[slot.service_key]
-    items = situation.held.get(slot.service_key, {}).get(slot.slot, [])
-    attempt = situation.attempt(items[0]) if items else None
+    record = context.snapshot.services[slot.service_key]
+    items = context.held.get(slot.service_key, {}).get(slot.slot, [])
+    attempt = context.attempt(items[0]) if items else None
     return JobVerdict(
         slot,
         record.revision,
         STOPPED_EXIT_CODE,
-        why,
+        reason,
         items[0].node_id if items else None,
         attempt.started_unix_s if attempt else 0.0,
-        situation.now_unix_s,
+        context.now_unix_s,
     )
 
 
 def _record_run_history(
-    situation: PlanningContext, record: ServiceRecord, run: JobRun, ends: list[JobVerdict]
+    context: PlanningContext, record: ServiceRecord, run: JobRun, ends: list[JobVerdict]
 ) -> Iterator[VerdictChange]:
     """Yield a run's result, and the deletion of the oldest results beyond `RUNS_KEPT`."""
     job = ServiceKey(record.project, run.job)
@@ -284,7 +284,7 @@ def _record_run_history(
         run,
         record.created_unix_s,
         min(started, default=0.0),
-        max((result.ended_unix_s for result in ends), default=0.0) or situation.now_unix_s,
+        max((result.ended_unix_s for result in ends), default=0.0) or context.now_unix_s,
         failed.exit_code if failed else 0,
         failed.reason if failed else "",
         tuple(
@@ -293,7 +293,7 @@ def _record_run_history(
         record.by,
     )
     yield VerdictPut(verdict, "run over")
-    known = situation.snapshot.run_verdicts
+    known = context.snapshot.run_verdicts
     earlier = sorted(number for owner, number in known if owner == job and number != run.number)
     for number in earlier[: -(RUNS_KEPT - 1)]:
         yield VerdictDrop(known[job, number], "newer runs are kept")

@@ -46,7 +46,7 @@ class Fallback:
 
 
 def find_fallback(
-    situation: PlanningContext, key: ServiceKey, step: RolloutStep, views: Mapping[int, SlotView]
+    context: PlanningContext, key: ServiceKey, step: RolloutStep, views: Mapping[int, SlotView]
 ) -> Fallback:
     """Return the slots of a paused update that must not get another task of its target."""
     fallback = Fallback()
@@ -54,25 +54,25 @@ def find_fallback(
         return fallback
     live = {
         number: [item for item in items if not item.task.stop]
-        for number, items in situation.held.get(key, {}).items()
+        for number, items in context.held.get(key, {}).items()
         if number in views
     }
     earlier = (
         item.task.service_revision
         for items in live.values()
         for item in items
-        if situation.serves(item) and not situation.matches_revision(item, step.target)
+        if context.serves(item) and not context.matches_revision(item, step.target)
     )
     serving = max(earlier, default=None)
     failed_slots = frozenset(step.verdict.failed_slots)
     for number, items in live.items():
         view = views[number]
         revision = view.old or (serving if number in failed_slots else None)
-        new = [item for item in items if situation.matches_revision(item, step.target)]
+        new = [item for item in items if context.matches_revision(item, step.target)]
         if revision is None or view.is_well or not new:
             continue
-        is_known = situation.snapshot.service_revision(key, revision) is not None
-        if is_known and any(must_leave_node(situation, item) for item in items):
+        is_known = context.snapshot.service_revision(key, revision) is not None
+        if is_known and any(must_leave_node(context, item) for item in items):
             fallback.revisions[number] = revision
             fallback.failed += new if view.old is not None else ()
     return fallback

@@ -86,13 +86,13 @@ def reconcile(
         is left alone, and what waits for what.
     """
     held = None if scope is None else scope.held
-    situation = PlanningContext(snapshot, observed, now_unix_s, ids, held)
+    context = PlanningContext(snapshot, observed, now_unix_s, ids, held)
     desired, removed_services = _services_in_scope(
-        situation, None if scope is None else scope.services
+        context, None if scope is None else scope.services
     )
-    colocation = ColocationGroups(situation, desired)
-    guard = StaleCopyGuard(situation)
-    unreadable = situation.damage.projects
+    colocation = ColocationGroups(context, desired)
+    guard = StaleCopyGuard(context)
+    unreadable = context.damage.projects
     stops: list[Action] = []
     starts: list[Action] = []
     verdicts: list[VerdictChange] = []
@@ -106,24 +106,24 @@ def reconcile(
             )
             notes.append(Note(subject_of(key), message))
             continue
-        record, situation.project = snapshot.services[key], key.project
-        plan = _plan_by_kind(situation, key, record)
+        record, context.project = snapshot.services[key], key.project
+        plan = _plan_by_kind(context, key, record)
         guard.correct(key, plan)
-        if situation.damage.assignments:
-            _skip_possibly_assigned_slots(situation, key, plan)
+        if context.damage.assignments:
+            _skip_possibly_assigned_slots(context, key, plan)
         stops += plan.ends
         starts += colocation.named(plan.begins)
         verdicts += plan.verdicts
         notes += plan.notes
-    situation.project = ""
+    context.project = ""
     for key in removed_services:
         if key.project in unreadable:
             continue
-        for items in situation.held[key].values():
-            stops += stop_or_forget_tasks(situation, items, ActionReason.SERVICE_REMOVED)
+        for items in context.held[key].values():
+            stops += stop_or_forget_tasks(context, items, ActionReason.SERVICE_REMOVED)
     stops.sort(key=lambda action: action.slot)
-    verdicts += housekeeping_changes(situation)
-    removed = plan_project_removals(situation)
+    verdicts += housekeeping_changes(context)
+    removed = plan_project_removals(context)
     verdicts += removed.verdicts
     return Plan(
         snapshot.revision,
@@ -131,28 +131,26 @@ def reconcile(
         _deduplicate(verdicts),
         (*notes, *removed.notes),
         tuple(removed.removals),
-        situation.wake_at_unix_s,
+        context.wake_at_unix_s,
         tuple(removed.failures),
-        frozenset(situation.timed),
+        frozenset(context.timed),
     )
 
 
-def _plan_by_kind(
-    situation: PlanningContext, key: ServiceKey, record: ServiceRecord
-) -> ServicePlan:
+def _plan_by_kind(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
     if record.spec.dray.run is not None:
-        return plan_run(situation, key, record)
+        return plan_run(context, key, record)
     if record.spec.dray.schedule:
-        return plan_scheduled_job(situation, key, record)
-    return plan_service(situation, key, record)
+        return plan_scheduled_job(context, key, record)
+    return plan_service(context, key, record)
 
 
 def _skip_possibly_assigned_slots(
-    situation: PlanningContext, key: ServiceKey, plan: ServicePlan
+    context: PlanningContext, key: ServiceKey, plan: ServicePlan
 ) -> None:
     """Drop new tasks for slots that may have one on a node whose assignment cannot be read."""
-    node_id = situation.damage.node_that_may_hide_tasks(situation.snapshot, key)
-    held = situation.held.get(key, {})
+    node_id = context.damage.node_that_may_hide_tasks(context.snapshot, key)
+    held = context.held.get(key, {})
     if node_id is None:
         return
     kept = [
@@ -161,17 +159,17 @@ def _skip_possibly_assigned_slots(
         if not isinstance(action, CreateTask) or held.get(action.slot.slot)
     ]
     if len(kept) < len(plan.begins):
-        name = situation.node_name(node_id)
+        name = context.node_name(node_id)
         message = f"may have tasks on node {name}, whose stored assignment cannot be read: waiting"
         plan.notes.append(Note(subject_of(key), message))
         plan.begins = kept
 
 
 def _services_in_scope(
-    situation: PlanningContext, services: frozenset[ServiceKey] | None
+    context: PlanningContext, services: frozenset[ServiceKey] | None
 ) -> tuple[list[ServiceKey], list[ServiceKey]]:
     """Return the services to plan, and removed services that still have tasks."""
-    desired, held = situation.snapshot.services, situation.held
+    desired, held = context.snapshot.services, context.held
     if services is None:
         return sorted(desired), [key for key in held if key not in desired]
     return (

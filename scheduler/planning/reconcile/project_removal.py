@@ -47,51 +47,51 @@ class ProjectRemovals:
     failures: list[Failure] = field(default_factory=list)
 
 
-def plan_project_removals(situation: PlanningContext) -> ProjectRemovals:
+def plan_project_removals(context: PlanningContext) -> ProjectRemovals:
     """Plan the deletion of all removed projects that have no tasks left."""
     removals = ProjectRemovals()
     in_use: set[str] | None = None
-    for name, project in sorted(situation.snapshot.projects.items()):
+    for name, project in sorted(context.snapshot.projects.items()):
         if not project.is_removing:
             continue
         if in_use is None:  # computed once, and only if needed
-            in_use = {key.project for key in (*situation.held, *situation.snapshot.services)}
-        if name in in_use or name in situation.damage.projects:
+            in_use = {key.project for key in (*context.held, *context.snapshot.services)}
+        if name in in_use or name in context.damage.projects:
             continue
-        error = call_catching_errors(partial(_remove, situation, name, project, removals))
+        error = call_catching_errors(partial(_remove, context, name, project, removals))
         if error is not None:
             removals.failures.append(Failure(name, error))
     return removals
 
 
 def _remove(
-    situation: PlanningContext, name: str, project: ProjectRecord, removals: ProjectRemovals
+    context: PlanningContext, name: str, project: ProjectRecord, removals: ProjectRemovals
 ) -> None:
-    pins = [pin for key, pin in situation.snapshot.volume_pins.items() if key.project == name]
+    pins = [pin for key, pin in context.snapshot.volume_pins.items() if key.project == name]
     templates = _templates(project) if project.remove_volumes else {}
     doomed = (
-        _volumes_to_remove(situation, name, project, templates)
+        _volumes_to_remove(context, name, project, templates)
         if project.remove_volumes
         else frozenset()
     )
-    left = dict(_remaining_volumes(situation, doomed))
+    left = dict(_remaining_volumes(context, doomed))
     for node_id, names in sorted(left.items()):
         removals.removals.append(VolumeRemoval(node_id, name, tuple(sorted(names)[:NAMES_MAX])))
     away = {
         pin.node_id
         for pin in pins
-        if _is_volume_state_unknown(situation, pin) and _is_to_be_removed(pin, doomed, templates)
+        if _is_volume_state_unknown(context, pin) and _is_to_be_removed(pin, doomed, templates)
     }
     if left or away:
-        where = ", ".join(sorted(situation.node_name(node_id) for node_id in {*left, *away}))
+        where = ", ".join(sorted(context.node_name(node_id) for node_id in {*left, *away}))
         removals.notes.append(Note(name, f"is removed once its volumes are removed from {where}"))
     if left:
-        situation.wake_at(situation.now_unix_s + VOLUME_REMOVAL_RETRY_S)
+        context.wake_at(context.now_unix_s + VOLUME_REMOVAL_RETRY_S)
     elif not away:
         changes: list[VerdictChange] = []
         for pin in sorted(pins, key=lambda entry: entry.volume) if project.remove_volumes else ():
             is_doomed = _is_to_be_removed(pin, doomed, templates)
-            changes += _pin_changes(situation, pin, is_doomed=is_doomed)
+            changes += _pin_changes(context, pin, is_doomed=is_doomed)
         removals.verdicts += changes or [ProjectDrop(name, "project removed")]
 
 
@@ -102,15 +102,15 @@ def _is_to_be_removed(pin: VolumePin, doomed: frozenset[str], templates: Mapping
 
 
 def _pin_changes(
-    situation: PlanningContext, pin: VolumePin, *, is_doomed: bool
+    context: PlanningContext, pin: VolumePin, *, is_doomed: bool
 ) -> list[VerdictChange]:
     """Return the change of a pin after the project's volumes were removed.
 
     It stays while a copy may be left on a node that is away, so that no service resumes on it.
     """
-    snapshot, nodes = situation.snapshot, situation.observed.nodes
+    snapshot, nodes = context.snapshot, context.observed.nodes
     copies = list(pin.stale_copies)
-    if is_doomed and pin.is_made and not situation.is_registered(pin.node_id):
+    if is_doomed and pin.is_made and not context.is_registered(pin.node_id):
         copies.append(current_copy(snapshot, pin))
     left = tuple(copy for copy in copies if not is_copy_gone(snapshot, nodes, pin.volume, copy))
     if not left:
@@ -130,18 +130,18 @@ def _templates(project: ProjectRecord) -> dict[str, str]:
 
 
 def _volumes_to_remove(
-    situation: PlanningContext, name: str, project: ProjectRecord, templates: Mapping[str, str]
+    context: PlanningContext, name: str, project: ProjectRecord, templates: Mapping[str, str]
 ) -> frozenset[str]:
     """Return the names of the Docker volumes that are removed with a project."""
     kept = {
         volume.name
-        for other, record in situation.snapshot.projects.items()
+        for other, record in context.snapshot.projects.items()
         if other != name
         for volume in record.spec.volumes
     }
     declared = {volume.name for volume in project.spec.volumes if not volume.external}
     kept |= {volume.name for volume in project.spec.volumes if volume.external} - declared
-    for node in situation.observed.nodes.values():
+    for node in context.observed.nodes.values():
         declared |= {
             volume
             for volume, (owner, key) in node.volume_keys.items()
@@ -156,17 +156,17 @@ def _volumes_to_remove(
 
 
 def _remaining_volumes(
-    situation: PlanningContext, doomed: frozenset[str]
+    context: PlanningContext, doomed: frozenset[str]
 ) -> Iterator[tuple[NodeId, frozenset[str]]]:
     """Yield the nodes that still have some of the volumes, with those."""
     if doomed:
-        for node_id, node in situation.observed.nodes.items():
-            if situation.is_registered(node_id) and (names := node.volumes & doomed):
+        for node_id, node in context.observed.nodes.items():
+            if context.is_registered(node_id) and (names := node.volumes & doomed):
                 yield node_id, names
 
 
-def _is_volume_state_unknown(situation: PlanningContext, pin: VolumePin) -> bool:
+def _is_volume_state_unknown(context: PlanningContext, pin: VolumePin) -> bool:
     """Return whether it is unknown if a node still has the volume that was pinned to it."""
-    node = situation.node(pin.node_id)
+    node = context.node(pin.node_id)
     is_known = node is not None and node.has_all_volumes
-    return situation.is_registered(pin.node_id) and not is_known and not pin.is_removed
+    return context.is_registered(pin.node_id) and not is_known and not pin.is_removed

@@ -44,12 +44,12 @@ def is_outdated(record: ServiceRecord, job: ServiceRecord) -> bool:
 
 
 def progress_of(
-    situation: PlanningContext, record: ServiceRecord, slots: Iterable[int]
+    context: PlanningContext, record: ServiceRecord, slots: Iterable[int]
 ) -> RunProgress:
     """Return whether a run is making progress; one that is being stopped is not stuck.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         record: The run.
         slots: The numbers of its slots.
     """
@@ -57,7 +57,7 @@ def progress_of(
     assert run is not None
     if run.stopped:
         return RunProgress()
-    held, verdicts = situation.held.get(key, {}), situation.snapshot.job_verdicts
+    held, verdicts = context.held.get(key, {}), context.snapshot.job_verdicts
     reasons: list[str] = []
     starts: list[float] = []
     idle_since_unix_s, has_failure, has_vacancy = record.created_unix_s, False, False
@@ -67,10 +67,10 @@ def progress_of(
             continue
         has_vacancy |= not held.get(number)
         for task in held.get(number, []):
-            attempt = situation.attempt(task)
-            if situation.is_given_up(task, is_singleton=record.spec.dray.singleton):
-                reasons.append(f"node {situation.node_name(task.node_id)} is down")
-            elif attempt is None or not _is_known(situation, task):
+            attempt = context.attempt(task)
+            if context.is_given_up(task, is_singleton=record.spec.dray.singleton):
+                reasons.append(f"node {context.node_name(task.node_id)} is down")
+            elif attempt is None or not _is_known(context, task):
                 return RunProgress()
             elif attempt.state in _WORKING:
                 starts.append(attempt.started_unix_s if attempt.restarts else 0.0)
@@ -82,15 +82,15 @@ def progress_of(
     if not reasons and not has_vacancy:
         return RunProgress()
     stuck_at_unix_s = idle_since_unix_s + START_GRACE_S
-    if not has_failure and situation.now_unix_s < stuck_at_unix_s:
-        situation.wake_at(stuck_at_unix_s)
+    if not has_failure and context.now_unix_s < stuck_at_unix_s:
+        context.wake_at(stuck_at_unix_s)
         return RunProgress()
     reason = reasons[0] if reasons else "it waits for a node or a dependency"
     return RunProgress(f"run {run.number} is stuck: {reason}")
 
 
-def _is_known(situation: PlanningContext, task: AssignedTask) -> bool:
+def _is_known(context: PlanningContext, task: AssignedTask) -> bool:
     """Return whether a task is unfinished, and its node still reports on it."""
-    node = situation.node(task.node_id)
+    node = context.node(task.node_id)
     is_connected = node is not None and node.condition in _CONNECTED
-    return is_connected and not situation.has_reported_end(task)
+    return is_connected and not context.has_reported_end(task)

@@ -110,37 +110,37 @@ def subject_of(key: ServiceKey) -> str:
     return f"{key.project}/{key.service}"
 
 
-def plan_service(situation: PlanningContext, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
+def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
     """Return the plan of a service.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         key: The service.
         record: Its newest revision.
     """
-    held = situation.held.get(key, {})
+    held = context.held.get(key, {})
     plan = ServicePlan()
-    waits = unmet_dependency(situation, record)
+    waits = unmet_dependency(context, record)
     if waits:
         plan.notes.append(Note(subject_of(key), waits))
     describe = singleton_wait_messages if record.spec.dray.singleton else describe_failover_delays
-    plan.notes += [Note(subject_of(key), why) for why in describe(situation, key)]
+    plan.notes += [Note(subject_of(key), reason) for reason in describe(context, key)]
     is_global = record.spec.mode.kind in GLOBAL_KINDS
     # The revision that tasks are updated to decides where they may be, and where their data is.
-    rollout = _carry_over_rollout(situation, record, situation.snapshot.rollouts.get(key))
-    runs = situation.snapshot.service_revision(key, target_revision(record, rollout)) or record
-    before = _revision_before_pause(situation, record, rollout)
+    rollout = _carry_over_rollout(context, record, context.snapshot.rollouts.get(key))
+    runs = context.snapshot.service_revision(key, target_revision(record, rollout)) or record
+    before = _revision_before_pause(context, record, rollout)
     if is_global:
-        placed = _latest_equivalent(situation, key, runs.revision, record.revision) or runs
-        homes = global_slot_nodes(situation, placed, held, before)
+        placed = _latest_equivalent(context, key, runs.revision, record.revision) or runs
+        homes = global_slot_nodes(context, placed, held, before)
         pinning = Pinning()
         wanted: dict[int, NodeId | None] = dict(homes)
     else:
         pinning = pinning_of(
-            situation, key, runs.spec, [item for items in held.values() for item in items]
+            context, key, runs.spec, [item for items in held.values() for item in items]
         )
         wanted = dict.fromkeys(range(1, record.spec.mode.replicas + 1), pinning.node_id)
-    per_slot = {} if is_global else per_slot_pinnings(situation, key, runs.spec, wanted, held)
+    per_slot = {} if is_global else per_slot_pinnings(context, key, runs.spec, wanted, held)
     wanted |= {
         number: data.node_id for number, data in per_slot.items() if data.node_id is not None
     }
@@ -160,14 +160,14 @@ def plan_service(situation: PlanningContext, key: ServiceKey, record: ServiceRec
     )
     if record.spec.mode.kind in JOB_KINDS:
         # A rollout from before it became a job would never end.
-        _note_rollout(plan, key, None, situation.snapshot.rollouts.get(key))
-        _plan_job(situation, record, base, wanted, plan, is_open=pinning.is_open)
+        _note_rollout(plan, key, None, context.snapshot.rollouts.get(key))
+        _plan_job(context, record, base, wanted, plan, is_open=pinning.is_open)
     else:
         is_open = pinning.is_open
-        _plan_long_running(situation, record, rollout, base, wanted, plan, before, is_open=is_open)
+        _plan_long_running(context, record, rollout, base, wanted, plan, before, is_open=is_open)
     if per_slot:
         plan.begins = list(_with_per_slot_pins(plan.begins, per_slot))
-    _stop_surplus_tasks(situation, record, runs, wanted, plan)
+    _stop_surplus_tasks(context, record, runs, wanted, plan)
     return plan
 
 
@@ -183,26 +183,26 @@ def _with_per_slot_pins(
 
 
 def _stop_surplus_tasks(
-    situation: PlanningContext,
+    context: PlanningContext,
     record: ServiceRecord,
     runs: ServiceRecord,
     wanted: Mapping[int, NodeId | None],
     plan: ServicePlan,
 ) -> None:
     """Stop the tasks of surplus slots, except those that must outlast an update."""
-    held = situation.held.get(ServiceKey(record.project, record.spec.name), {})
+    held = context.held.get(ServiceKey(record.project, record.spec.name), {})
     unwanted = [items for number, items in held.items() if number not in wanted]
     stay: set[TaskId] = set()
     if record.spec.mode.kind is ServiceModeKind.GLOBAL:
         earlier = [item for items in unwanted for item in items]
-        stay = {task.task.task_id for task in earlier if outlasts_update(situation, runs, task)}
-        if stay and not plan.is_rolling and _serves_anywhere(situation, runs, wanted):
+        stay = {task.task.task_id for task in earlier if outlasts_update(context, runs, task)}
+        if stay and not plan.is_rolling and _serves_anywhere(context, runs, wanted):
             stay.clear()
     if stay:
         message = f"{len(stay)} of its tasks stop when revision {runs.revision} runs well elsewhere"
         plan.notes.append(Note(subject_of(ServiceKey(record.project, record.spec.name)), message))
     if unwanted and record.spec.mode.kind is ServiceModeKind.REPLICATED:
-        stay = find_stand_ins(situation, wanted, held)
+        stay = find_stand_ins(context, wanted, held)
         if stay:
             message = f"{len(stay)} of its surplus tasks stop when the remaining replicas serve"
             key = ServiceKey(record.project, record.spec.name)
@@ -210,33 +210,31 @@ def _stop_surplus_tasks(
     is_global = record.spec.mode.kind in GLOBAL_KINDS
     for items in unwanted:
         if is_global:
-            stay |= {item.task.task_id for item in items if awaits_node(situation, runs, item)}
-        reason = global_stop_reason(situation, items) if is_global else ActionReason.SCALED_DOWN
+            stay |= {item.task.task_id for item in items if awaits_node(context, runs, item)}
+        reason = global_stop_reason(context, items) if is_global else ActionReason.SCALED_DOWN
         leaving = [item for item in items if item.task.task_id not in stay]
         plan.ends += stop_or_forget_tasks(
-            situation, leaving, reason, is_singleton=record.spec.dray.singleton
+            context, leaving, reason, is_singleton=record.spec.dray.singleton
         )
 
 
-def _serves_anywhere(
-    situation: PlanningContext, runs: ServiceRecord, wanted: Iterable[int]
-) -> bool:
+def _serves_anywhere(context: PlanningContext, runs: ServiceRecord, wanted: Iterable[int]) -> bool:
     """Return whether a task of a revision has served for `monitor_s` on a wanted slot."""
     key = ServiceKey(runs.project, runs.spec.name)
-    held = situation.held.get(key, {})
+    held = context.held.get(key, {})
     began = [
         attempt.started_unix_s
         for number in wanted
         for item in held.get(number, [])
-        if situation.serves(item)
-        and situation.are_revisions_equivalent(key, item.task.service_revision, runs.revision)
-        and (attempt := situation.attempt(item)) is not None
+        if context.serves(item)
+        and context.are_revisions_equivalent(key, item.task.service_revision, runs.revision)
+        and (attempt := context.attempt(item)) is not None
     ]
     if not began:
         return False
     proven_at_s = min(began) + runs.spec.update.monitor_s
-    if situation.now_unix_s < proven_at_s:
-        situation.wake_at(proven_at_s)
+    if context.now_unix_s < proven_at_s:
+        context.wake_at(proven_at_s)
         return False
     return True
 
@@ -245,7 +243,7 @@ def _serves_anywhere(
 
 
 def _plan_long_running(
-    situation: PlanningContext,
+    context: PlanningContext,
     record: ServiceRecord,
     stored: RolloutVerdict | None,
     base: Slot,
@@ -256,30 +254,30 @@ def _plan_long_running(
     is_open: bool,
 ) -> None:
     key = base.key.service_key
-    held = situation.held.get(key, {})
-    views = _slot_views(situation, key, target_revision(record, stored), wanted, stored)
+    held = context.held.get(key, {})
+    views = _slot_views(context, key, target_revision(record, stored), wanted, stored)
     if stored is not None and stored.state is RolloutState.PAUSED:
-        stored = None if _has_recovered(situation, record, views, held) else stored
-    blocker = _rollback_blocker(situation, key, stored) if stored is not None else ""
-    is_update = _has_outdated_tasks(situation, key, target_revision(record, stored), views)
-    awaits = unmet_for_update(situation, record) if is_update else ""
-    traffic = traffic_of(situation, record)
+        stored = None if _has_recovered(context, record, views, held) else stored
+    blocker = _rollback_blocker(context, key, stored) if stored is not None else ""
+    is_update = _has_outdated_tasks(context, key, target_revision(record, stored), views)
+    awaits = unmet_for_update(context, record) if is_update else ""
+    traffic = traffic_of(context, record)
     step = advance_rollout(
         record,
         stored,
         views,
-        situation.now_unix_s,
+        context.now_unix_s,
         no_way_back=blocker,
         awaits=awaits,
         traffic=traffic,
         begins_by_degrees=traffic is not None
-        and _needs_canary(situation, record, stored)
-        and _are_old_revisions_kept(situation, key, views),
+        and _needs_canary(context, record, stored)
+        and _are_old_revisions_kept(context, key, views),
     )
     plan.is_rolling = step.verdict is not None and step.verdict.state in _UNFINISHED_ROLLOUT_STATES
-    _note_rollout(plan, key, step.verdict, situation.snapshot.rollouts.get(key))
+    _note_rollout(plan, key, step.verdict, context.snapshot.rollouts.get(key))
     if step.wake_at_unix_s is not None:
-        situation.wake_at(step.wake_at_unix_s)
+        context.wake_at(step.wake_at_unix_s)
     is_back = step.verdict is not None and step.verdict.state is RolloutState.ROLLING_BACK
     # In the step that decides on a rollback, the failed revision is still the target: a stop-first
     # order would then end the healthy task that a start-first update has kept.
@@ -292,29 +290,29 @@ def _plan_long_running(
     if (
         plan.is_rolling
         and base.order is UpdateOrder.START_FIRST
-        and (why := stop_first_reason(record.spec))
+        and (reason := stop_first_reason(record.spec))
     ):
         base = replace(base, order=UpdateOrder.STOP_FIRST)
-        plan.notes.append(Note(subject_of(key), f"the update stops old tasks first: {why}"))
+        plan.notes.append(Note(subject_of(key), f"the update stops old tasks first: {reason}"))
     if step.beside is not None:
-        _plan_canary_slots(situation, record, base, wanted, plan, step)
+        _plan_canary_slots(context, record, base, wanted, plan, step)
         return
     if awaits and step.verdict is None:  # its old tasks have ended, so there is no rollout to hold
         base = replace(base, may_begin=False)
         plan.notes.append(Note(subject_of(key), awaits))
     elif awaits and not is_back and step.verdict is not None:  # new slots get the old revision
-        before = before or situation.snapshot.service_revision(key, step.verdict.from_revision)
-    fallback = find_fallback(situation, key, step, views)
+        before = before or context.snapshot.service_revision(key, step.verdict.from_revision)
+    fallback = find_fallback(context, key, step, views)
     plan.ends += stop_or_forget_tasks(
-        situation, fallback.failed, ActionReason.ROLLED_BACK, is_singleton=base.is_singleton
+        context, fallback.failed, ActionReason.ROLLED_BACK, is_singleton=base.is_singleton
     )
     held = fallback.without_failed(held)
-    kept = _kept_revisions(situation, key, step, views, before) | fallback.revisions
-    _plan_slots(situation, record, base, wanted, plan, step.target, kept, held, is_open=is_open)
+    kept = _kept_revisions(context, key, step, views, before) | fallback.revisions
+    _plan_slots(context, record, base, wanted, plan, step.target, kept, held, is_open=is_open)
 
 
 def _plan_canary_slots(
-    situation: PlanningContext,
+    context: PlanningContext,
     record: ServiceRecord,
     base: Slot,
     wanted: dict[int, NodeId | None],
@@ -328,22 +326,22 @@ def _plan_canary_slots(
     key = base.key.service_key
     assert step.verdict is not None, key
     assert step.beside is not None, key
-    held = situation.held.get(key, {})
-    before = situation.snapshot.service_revision(key, step.verdict.from_revision)
+    held = context.held.get(key, {})
+    before = context.snapshot.service_revision(key, step.verdict.from_revision)
     assert before is not None, key  # else it would go on task by task
     old: dict[int, list[AssignedTask]] = {}
     new: dict[int, list[AssignedTask]] = {}
     for number in wanted:
         for item in held.get(number, []):
             revision = item.task.service_revision
-            if number in step.beside and situation.are_revisions_equivalent(
+            if number in step.beside and context.are_revisions_equivalent(
                 key, revision, step.target
             ):
                 new.setdefault(number, []).append(item)
-            elif situation.are_revisions_equivalent(key, revision, before.revision):
+            elif context.are_revisions_equivalent(key, revision, before.revision):
                 old.setdefault(number, []).append(item)
             else:
-                plan.ends += stop_or_forget_tasks(situation, [item], ActionReason.NEW_REVISION)
+                plan.ends += stop_or_forget_tasks(context, [item], ActionReason.NEW_REVISION)
     has_old, has_new = set(_live_task_by_slot(old)), set(_live_task_by_slot(new))
     # Where both tasks did not fit, the old one was stopped to make space, and does not come back.
     lacking = sorted(wanted.keys() - has_old - has_new)
@@ -352,26 +350,26 @@ def _plan_canary_slots(
     comes_new = step.beside - comes_old | has_new
     for number in comes_new - comes_old:  # the next task waits for the end of the last one
         new[number] = [*new.get(number, []), *old.pop(number, [])]
-    home = _data_node(situation, key, before.spec, held)
+    home = _data_node(context, key, before.spec, held)
     kept = replace(base, revision=before.revision, spec=before.spec, pins=())
     homes: dict[int, NodeId | None] = dict.fromkeys(comes_old, home)
-    _plan_slots(situation, record, kept, homes, plan, before.revision, {}, old, is_open=False)
+    _plan_slots(context, record, kept, homes, plan, before.revision, {}, old, is_open=False)
     busy = {action.slot.slot for action in plan.begins}  # a slot begins one task at a time
     coming = {number: wanted[number] for number in comes_new - busy}
-    _plan_slots(situation, record, base, coming, plan, step.target, {}, new, is_open=False)
+    _plan_slots(context, record, base, coming, plan, step.target, {}, new, is_open=False)
     busy |= {action.slot.slot for action in plan.begins}
     if base.may_begin:
         spare = len(has_old) - step.old_min
         for number, item in sorted(_live_task_by_slot(old).items()):
             if number in step.beside - has_new - busy:
                 reason = ActionReason.NEW_REVISION if spare > 0 else ActionReason.BESIDE
-                plan.begins.append(_start_alongside(situation, base, item, reason, wanted[number]))
+                plan.begins.append(_start_alongside(context, base, item, reason, wanted[number]))
                 spare -= 1
         alone = sorted(
             (n, item) for n, item in _live_task_by_slot(new).items() if n not in has_old | busy
         )
         for _, item in alone[: max(0, missing - len(lacking))]:
-            plan.begins.append(_start_alongside(situation, kept, item, ActionReason.BESIDE, home))
+            plan.begins.append(_start_alongside(context, kept, item, ActionReason.BESIDE, home))
     plan.begins.sort(key=lambda action: action.slot)
     plan.notes = list(dict.fromkeys(plan.notes))
 
@@ -386,7 +384,7 @@ def _live_task_by_slot(held: Mapping[int, list[AssignedTask]]) -> dict[int, Assi
 
 
 def _start_alongside(
-    situation: PlanningContext,
+    context: PlanningContext,
     slot: Slot,
     item: AssignedTask,
     reason: ActionReason,
@@ -397,7 +395,7 @@ def _start_alongside(
         item.task.slot,
         item.task.task_id,
         item.node_id,
-        situation.new_task_id(),
+        context.new_task_id(),
         slot.revision,
         reason,
         UpdateOrder.START_FIRST,
@@ -407,7 +405,7 @@ def _start_alongside(
 
 
 def _needs_canary(
-    situation: PlanningContext, record: ServiceRecord, last: RolloutVerdict | None
+    context: PlanningContext, record: ServiceRecord, last: RolloutVerdict | None
 ) -> bool:
     """Return whether an update introduces an unproven revision, which calls for a canary.
 
@@ -418,19 +416,19 @@ def _needs_canary(
     if last is None or last.state is RolloutState.COMPLETED:
         return not record.is_restart
     key = ServiceKey(record.project, record.spec.name)
-    return not situation.are_revisions_equivalent(key, last.from_revision, record.revision)
+    return not context.are_revisions_equivalent(key, last.from_revision, record.revision)
 
 
 def _are_old_revisions_kept(
-    situation: PlanningContext, key: ServiceKey, views: Mapping[int, SlotView]
+    context: PlanningContext, key: ServiceKey, views: Mapping[int, SlotView]
 ) -> bool:
     """Return whether the revisions of the tasks to be replaced are still stored."""
     olds = {view.old for view in views.values() if view.old is not None}
-    return all(situation.snapshot.service_revision(key, old) is not None for old in olds)
+    return all(context.snapshot.service_revision(key, old) is not None for old in olds)
 
 
 def _has_outdated_tasks(
-    situation: PlanningContext,
+    context: PlanningContext,
     key: ServiceKey,
     target: ServiceRevision,
     views: Mapping[int, SlotView],
@@ -438,13 +436,13 @@ def _has_outdated_tasks(
     """Return whether a service has a live task of another revision, or only such tasks."""
     if any(view.old is not None for view in views.values()):
         return True
-    held = situation.held.get(key, {}) if views else {}
+    held = context.held.get(key, {}) if views else {}
     tasks = [item for items in held.values() for item in items]
-    return bool(tasks) and not any(situation.matches_revision(item, target) for item in tasks)
+    return bool(tasks) and not any(context.matches_revision(item, target) for item in tasks)
 
 
 def _plan_slots(
-    situation: PlanningContext,
+    context: PlanningContext,
     record: ServiceRecord,
     base: Slot,
     wanted: dict[int, NodeId | None],
@@ -462,18 +460,18 @@ def _plan_slots(
     key = base.key.service_key
     spec = base.spec
     assert spec is not None, key
-    stay = slots_over_budget(situation, record.spec.dray.unavailable_max, wanted, held)
+    stay = slots_over_budget(context, record.spec.dray.unavailable_max, wanted, held)
     if stay:
         message = f"{len(stay)} of its tasks wait before leaving drained nodes (unavailable_max)"
         plan.notes.append(Note(subject_of(key), message))
-    if base.is_shared and _is_held_by_mounts(situation, key, spec, held):
+    if base.is_shared and _is_held_by_mounts(context, key, spec, held):
         stay = frozenset(wanted)
         message = (
             "its data is on a network file system that no other node has mounted: its tasks stay"
         )
         plan.notes.append(Note(subject_of(key), message))
-    steady = SteadySlotCheck(situation, spec, target)
-    budget = _new_task_limit(situation, record, wanted, held, plan)
+    steady = SteadySlotCheck(context, spec, target)
+    budget = _new_task_limit(context, record, wanted, held, plan)
     first = min(wanted, default=0)
     own_homes: dict[ServiceRevision, NodeId | None] = {}  # of tasks that keep their revision
     for number, node_id in sorted(wanted.items()):
@@ -486,17 +484,17 @@ def _plan_slots(
         if not items:
             budget -= 1
             if may_begin and budget >= 0:
-                plan.begins.append(first_task(situation, slot_key, revision, node_id, base.pins))
+                plan.begins.append(first_task(context, slot_key, revision, node_id, base.pins))
             continue
-        own_record = situation.snapshot.service_revision(key, revision)
+        own_record = context.snapshot.service_revision(key, revision)
         slot_spec = own_record.spec if own_record is not None else spec
         pins = base.pins if not is_open or number == first else ()
         if is_waiting and slot_spec.mode.kind not in GLOBAL_KINDS:
             if revision not in own_homes:
-                own_homes[revision] = _data_node(situation, key, slot_spec, held)
+                own_homes[revision] = _data_node(context, key, slot_spec, held)
             node_id, pins = own_homes[revision], ()
             if node_id is None:  # it may have data of its own
-                node_id = pinning_of(situation, key, slot_spec, items, number).node_id
+                node_id = pinning_of(context, key, slot_spec, items, number).node_id
         slot = Slot(
             slot_key,
             revision,
@@ -512,11 +510,11 @@ def _plan_slots(
             is_shared=base.is_shared,
             replaces_for=base.replaces_for,
         )
-        plan.add(*plan_slot(situation, slot, items))
+        plan.add(*plan_slot(context, slot, items))
 
 
 def _new_task_limit(
-    situation: PlanningContext,
+    context: PlanningContext,
     record: ServiceRecord,
     wanted: Collection[int],
     held: Mapping[int, list[AssignedTask]],
@@ -527,10 +525,10 @@ def _new_task_limit(
     Those of a gang are planned together or not at all.
     """
     vacant = sum(not held.get(number) for number in wanted)
-    project = situation.snapshot.projects.get(record.project)
+    project = context.snapshot.projects.get(record.project)
     if vacant <= TASK_BOUND_MIN or (project is not None and project.spec.gang):
         return vacant
-    bound = task_capacity_bound(situation, record.spec)
+    bound = task_capacity_bound(context, record.spec)
     if vacant > bound:
         message = (
             f"{vacant - bound} of its {len(wanted)} replicas are not tried yet: the nodes "
@@ -541,7 +539,7 @@ def _new_task_limit(
 
 
 def _is_held_by_mounts(
-    situation: PlanningContext,
+    context: PlanningContext,
     key: ServiceKey,
     spec: ServiceSpec,
     held: Mapping[int, list[AssignedTask]],
@@ -551,20 +549,19 @@ def _is_held_by_mounts(
         number
         for number, items in held.items()
         if any(
-            situation.is_drained(item.node_id) or situation.is_isolated(item.node_id)
-            for item in items
+            context.is_drained(item.node_id) or context.is_isolated(item.node_id) for item in items
         )
     ]
     for number in leaving:
-        keys = (*volume_keys(situation, key, spec), *volume_keys(situation, key, spec, number))
-        nodes = nodes_with_network_data(situation, keys)
-        if nodes is not None and not any(map(situation.accepts_new, nodes)):
+        keys = (*volume_keys(context, key, spec), *volume_keys(context, key, spec, number))
+        nodes = nodes_with_network_data(context, keys)
+        if nodes is not None and not any(map(context.accepts_new, nodes)):
             return True
     return False
 
 
 def _revision_before_pause(
-    situation: PlanningContext, record: ServiceRecord, rollout: RolloutVerdict | None
+    context: PlanningContext, record: ServiceRecord, rollout: RolloutVerdict | None
 ) -> ServiceRecord | None:
     """Return the revision of a global service from before a stopped update, or None.
 
@@ -575,64 +572,60 @@ def _revision_before_pause(
     if rollout.state is not RolloutState.PAUSED or rollout.to_revision != record.revision:
         return None
     key = ServiceKey(record.project, record.spec.name)
-    if _rollback_blocker(situation, key, rollout) or _is_fully_rolled_out(situation, record):
+    if _rollback_blocker(context, key, rollout) or _is_fully_rolled_out(context, record):
         return None
-    before = _latest_equivalent(situation, key, rollout.from_revision, record.revision)
+    before = _latest_equivalent(context, key, rollout.from_revision, record.revision)
     return before if before and before.spec.mode.kind is ServiceModeKind.GLOBAL else None
 
 
 def _latest_equivalent(
-    situation: PlanningContext, key: ServiceKey, revision: ServiceRevision, newest: ServiceRevision
+    context: PlanningContext, key: ServiceKey, revision: ServiceRevision, newest: ServiceRevision
 ) -> ServiceRecord | None:
     """Return the last record before the newest one with the same tasks as an earlier revision.
 
     Tasks still name the earlier one, whose placement may be outdated.
     """
     for number in range(newest - 1, revision - 1, -1):
-        record = situation.snapshot.service_revision(key, ServiceRevision(number))
-        if record is not None and situation.are_revisions_equivalent(
-            key, record.revision, revision
-        ):
+        record = context.snapshot.service_revision(key, ServiceRevision(number))
+        if record is not None and context.are_revisions_equivalent(key, record.revision, revision):
             return record
     return None
 
 
-def _is_fully_rolled_out(situation: PlanningContext, record: ServiceRecord) -> bool:
+def _is_fully_rolled_out(context: PlanningContext, record: ServiceRecord) -> bool:
     """Return whether all tasks of a service run a revision, and one has done so for long."""
     key = ServiceKey(record.project, record.spec.name)
     live = [
         item
-        for items in situation.held.get(key, {}).values()
+        for items in context.held.get(key, {}).values()
         for item in items
-        if not item.task.stop and not situation.has_reported_end(item)
+        if not item.task.stop and not context.has_reported_end(item)
     ]
-    return any(
-        situation.serves(item) and _is_stable(situation, record, item) for item in live
-    ) and all(
-        situation.are_revisions_equivalent(key, item.task.service_revision, record.revision)
+    return any(context.serves(item) and _is_stable(context, record, item) for item in live) and all(
+        context.are_revisions_equivalent(key, item.task.service_revision, record.revision)
         for item in live
     )
 
 
-def _is_stable(situation: PlanningContext, record: ServiceRecord, item: AssignedTask) -> bool:
+def _is_stable(context: PlanningContext, record: ServiceRecord, item: AssignedTask) -> bool:
     """Return whether a task has run for long, unlike one that fails again and again."""
-    since_unix_s = situation.now_unix_s - max(record.spec.update.monitor_s, ROLLOUT_RECOVERY_S)
-    attempt = situation.attempt(item)
+    since_unix_s = context.now_unix_s - max(record.spec.update.monitor_s, ROLLOUT_RECOVERY_S)
+    attempt = context.attempt(item)
     return attempt is not None and attempt.started_unix_s <= since_unix_s
 
 
 def _data_node(
-    situation: PlanningContext,
+    context: PlanningContext,
     key: ServiceKey,
     spec: ServiceSpec,
     held: Mapping[int, list[AssignedTask]],
 ) -> NodeId | None:
     tasks = [item for items in held.values() for item in items]
-    return pinning_of(situation, key, spec, tasks).node_id
+    return pinning_of(context, key, spec, tasks).node_id
 
 
 def _carry_over_rollout(
-    situation: PlanningContext, record: ServiceRecord, known: RolloutVerdict | None
+    context: PlanningContext, record: ServiceRecord, known: RolloutVerdict | None
 ) -> RolloutVerdict | None:
     """Return a service's rollout with the newest revision as its target, if that continues it.
 
@@ -643,11 +636,11 @@ def _carry_over_rollout(
     if known is None:
         return None
     key = ServiceKey(record.project, record.spec.name)
-    before = situation.snapshot.service_revision(key, known.to_revision)
+    before = context.snapshot.service_revision(key, known.to_revision)
     if known.state is RolloutState.RUNNING:
-        is_same = situation.are_revisions_equivalent(key, known.to_revision, record.revision)
+        is_same = context.are_revisions_equivalent(key, known.to_revision, record.revision)
         known = replace(known, to_revision=record.revision) if is_same else known
-        return with_safe_rollback_target(situation.snapshot, known)
+        return with_safe_rollback_target(context.snapshot, known)
     if before is None:
         return known
     mode = replace(before.spec.mode, replicas=record.spec.mode.replicas)
@@ -656,7 +649,7 @@ def _carry_over_rollout(
 
 
 def _has_recovered(
-    situation: PlanningContext,
+    context: PlanningContext,
     record: ServiceRecord,
     views: Mapping[int, SlotView],
     held: Mapping[int, list[AssignedTask]],
@@ -664,15 +657,15 @@ def _has_recovered(
     """Return whether all tasks of a paused update are healthy, and have been for long."""
     if not views or any(view.old is not None or not view.is_well for view in views.values()):
         return False
-    return all(_is_stable(situation, record, item) for items in held.values() for item in items)
+    return all(_is_stable(context, record, item) for items in held.values() for item in items)
 
 
-def _rollback_blocker(situation: PlanningContext, key: ServiceKey, rollout: RolloutVerdict) -> str:
+def _rollback_blocker(context: PlanningContext, key: ServiceKey, rollout: RolloutVerdict) -> str:
     """Return why the revision that a rollout replaces cannot be restored; empty: it can."""
-    before = situation.snapshot.service_revision(key, rollout.from_revision)
+    before = context.snapshot.service_revision(key, rollout.from_revision)
     if before is None:
         return "is no longer kept"
-    foreign = foreign_addresses(situation.snapshot, key, before.spec)
+    foreign = foreign_addresses(context.snapshot, key, before.spec)
     return "; ".join(
         f"needs the address {address}, which {holder.project}/{holder.service} has now"
         for address, holder in foreign
@@ -680,14 +673,14 @@ def _rollback_blocker(situation: PlanningContext, key: ServiceKey, rollout: Roll
 
 
 def _slot_views(
-    situation: PlanningContext,
+    context: PlanningContext,
     key: ServiceKey,
     target: ServiceRevision,
     wanted: Iterable[int],
     stored: RolloutVerdict | None,
 ) -> dict[int, SlotView]:
     """Return the slots as a rollout sees them; empty if there is no rollout, and none is due."""
-    held = situation.held.get(key, {})
+    held = context.held.get(key, {})
     is_open = stored is not None and stored.state in _UNFINISHED_ROLLOUT_STATES
     if not is_open and all(
         item.task.service_revision == target for items in held.values() for item in items
@@ -695,7 +688,7 @@ def _slot_views(
         return {}
     is_long = stored is not None and stored.canary is not None and stored.canary.step > 0
     return {
-        number: _slot_view(situation, key, target, held.get(number, []), is_long=is_long)
+        number: _slot_view(context, key, target, held.get(number, []), is_long=is_long)
         for number in wanted
     }
 
@@ -715,7 +708,7 @@ def _note_rollout(
 
 
 def _slot_view(
-    situation: PlanningContext,
+    context: PlanningContext,
     key: ServiceKey,
     target: ServiceRevision,
     items: list[AssignedTask],
@@ -726,13 +719,13 @@ def _slot_view(
     live = [item for item in items if not item.task.stop]
     new, old = [], []
     for item in live:
-        if not situation.matches_revision(item, target):
-            if not situation.has_reported_end(item):
+        if not context.matches_revision(item, target):
+            if not context.has_reported_end(item):
                 old.append(item.task.service_revision)
-        elif not situation.is_given_up(item):
+        elif not context.is_given_up(item):
             new.append(item)
-    attempts = [attempt for item in new if (attempt := situation.attempt(item))]
-    record = situation.snapshot.service_revision(key, target)
+    attempts = [attempt for item in new if (attempt := context.attempt(item))]
+    record = context.snapshot.service_revision(key, target)
     may_pause = is_long or (record is not None and record.spec_entry.sleeps)
     failed = [attempt for attempt in attempts if _has_failed(attempt, may_pause=may_pause)]
     has_done = False
@@ -743,7 +736,7 @@ def _slot_view(
         max(old, default=None),
         bool(new),
         has_done
-        or any(situation.serves(item) for item in new)
+        or any(context.serves(item) for item in new)
         or any(attempt.is_asleep for attempt in attempts),
         bool(failed),
         next((attempt.reason for attempt in failed if attempt.reason), ""),
@@ -766,7 +759,7 @@ def _has_failed(attempt: AttemptReport, *, may_pause: bool) -> bool:
 
 
 def _kept_revisions(
-    situation: PlanningContext,
+    context: PlanningContext,
     key: ServiceKey,
     step: RolloutStep,
     views: Mapping[int, SlotView],
@@ -775,7 +768,7 @@ def _kept_revisions(
     """Return the revisions of the slots that must not be updated yet: those of their last tasks.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         key: The service.
         step: The current step of its rollout.
         views: The slots as the rollout sees them.
@@ -785,7 +778,7 @@ def _kept_revisions(
     kept = {}
     for number in step.waiting:
         old = views[number].old
-        is_known = old is not None and situation.snapshot.service_revision(key, old) is not None
+        is_known = old is not None and context.snapshot.service_revision(key, old) is not None
         kept[number] = old if is_known and old is not None else step.target
     if before is not None:
         vacant = {n for n, view in views.items() if view.old is None and not view.has_new}
@@ -800,7 +793,7 @@ def _kept_revisions(
 
 
 def _plan_job(
-    situation: PlanningContext,
+    context: PlanningContext,
     record: ServiceRecord,
     base: Slot,
     wanted: dict[int, NodeId | None],
@@ -809,26 +802,26 @@ def _plan_job(
     is_open: bool,
 ) -> None:
     key = base.key.service_key
-    held = situation.held.get(key, {})
+    held = context.held.get(key, {})
     allowed = record.spec.mode.parallel_max or len(wanted)
-    under_way = sum(_is_in_progress(situation, held.get(number, [])) for number in wanted)
+    under_way = sum(_is_in_progress(context, held.get(number, [])) for number in wanted)
     has_first = False
     for number, node_id in sorted(wanted.items()):
         slot_key, items = replace(base.key, slot=number), held.get(number, [])
-        verdict = situation.snapshot.job_verdicts.get(slot_key)
-        if verdict and situation.are_revisions_equivalent(
+        verdict = context.snapshot.job_verdicts.get(slot_key)
+        if verdict and context.are_revisions_equivalent(
             key, verdict.service_revision, record.revision
         ):
-            if _is_superseded(situation, verdict, items):
+            if _is_superseded(context, verdict, items):
                 plan.verdicts.append(VerdictDrop(verdict, "another revision has started since"))
             else:
-                plan.ends += stop_or_forget_tasks(situation, items, ActionReason.JOB_DONE)
+                plan.ends += stop_or_forget_tasks(context, items, ActionReason.JOB_DONE)
             continue
-        ended = _job_result(situation, record, slot_key, items)
+        ended = _job_result(context, record, slot_key, items)
         if ended is not None:
             plan.verdicts.append(VerdictPut(ended, ActionReason.JOB_DONE.value))
             continue
-        is_going = _is_in_progress(situation, items)
+        is_going = _is_in_progress(context, items)
         may_begin = base.may_begin and (is_going or under_way < allowed)
         may_begin &= not (is_open and has_first)
         slot = replace(
@@ -839,45 +832,45 @@ def _plan_job(
             may_begin=may_begin,
             is_shared=True,  # two tasks at once would do the job twice
         )
-        ends, begins = plan_slot(situation, slot, items)
+        ends, begins = plan_slot(context, slot, items)
         plan.add(ends, begins)
         has_first |= bool(begins)
         under_way += bool(begins) and not is_going
     kept = set(wanted)
     if record.spec.mode.kind is ServiceModeKind.GLOBAL_JOB:  # the node may only be away
-        kept |= node_slot_numbers(situation)
-    for slot_key, verdict in situation.snapshot.job_verdicts.items():
+        kept |= node_slot_numbers(context)
+    for slot_key, verdict in context.snapshot.job_verdicts.items():
         if slot_key.service_key == key and slot_key.slot not in kept:
             plan.verdicts.append(VerdictDrop(verdict, "slot no longer wanted"))
 
 
 def _is_superseded(
-    situation: PlanningContext, verdict: JobVerdict, items: list[AssignedTask]
+    context: PlanningContext, verdict: JobVerdict, items: list[AssignedTask]
 ) -> bool:
     """Return whether another revision started after a result, as when a migration is reverted."""
     key, done = verdict.slot.service_key, verdict.service_revision
     revisions = (item.task.service_revision for item in items)
     return any(
-        later > done and not situation.are_revisions_equivalent(key, done, later)
+        later > done and not context.are_revisions_equivalent(key, done, later)
         for later in revisions
     )
 
 
-def _is_in_progress(situation: PlanningContext, items: list[AssignedTask]) -> bool:
-    return any(not item.task.stop and not situation.has_reported_end(item) for item in items)
+def _is_in_progress(context: PlanningContext, items: list[AssignedTask]) -> bool:
+    return any(not item.task.stop and not context.has_reported_end(item) for item in items)
 
 
 def _job_result(
-    situation: PlanningContext, record: ServiceRecord, slot: SlotKey, items: list[AssignedTask]
+    context: PlanningContext, record: ServiceRecord, slot: SlotKey, items: list[AssignedTask]
 ) -> JobVerdict | None:
     """Return the final result of a job's slot if it was reported; a success comes first."""
     ends: list[JobVerdict] = []
     for item in items:
-        attempt = situation.attempt(item)
-        is_current = situation.are_revisions_equivalent(
+        attempt = context.attempt(item)
+        is_current = context.are_revisions_equivalent(
             slot.service_key, item.task.service_revision, record.revision
         )
-        if attempt is None or not is_current or not situation.has_reported_end(item):
+        if attempt is None or not is_current or not context.has_reported_end(item):
             continue
         if attempt.state is AttemptState.COMPLETED:
             exit_code, reason = 0, ""

@@ -106,13 +106,13 @@ class SteadySlotCheck:
     """
 
     def __init__(
-        self, situation: PlanningContext, spec: ServiceSpec, revision: ServiceRevision
+        self, context: PlanningContext, spec: ServiceSpec, revision: ServiceRevision
     ) -> None:
         """Check slots whose tasks should run `revision`."""
-        self._situation = situation
+        self._situation = context
         self._spec = spec
         self._revision = revision
-        self._leaving = situation.leaving
+        self._leaving = context.leaving
         self._may_stay_by_node: dict[NodeId, bool] = {}
 
     def needs_nothing(self, items: list[AssignedTask], pinned_to: NodeId | None) -> bool:
@@ -138,68 +138,64 @@ class SteadySlotCheck:
 
     def _may_stay_on(self, node_id: NodeId) -> bool:
         """Return whether a task of the service may stay on a node."""
-        situation = self._situation
+        context = self._situation
         return (
-            situation.is_registered(node_id)
-            and not situation.is_down(node_id)
-            and not situation.is_drained(node_id)
-            and not situation.is_isolated(node_id)
-            and not situation.is_engine_unavailable(node_id)
-            and not (self._spec.dray.singleton and situation.has_lapsed(node_id))
-            and _may_stay(situation, self._spec, node_id)
+            context.is_registered(node_id)
+            and not context.is_down(node_id)
+            and not context.is_drained(node_id)
+            and not context.is_isolated(node_id)
+            and not context.is_engine_unavailable(node_id)
+            and not (self._spec.dray.singleton and context.has_lapsed(node_id))
+            and _may_stay(context, self._spec, node_id)
         )
 
 
 def plan_slot(
-    situation: PlanningContext, slot: Slot, items: list[AssignedTask]
+    context: PlanningContext, slot: Slot, items: list[AssignedTask]
 ) -> tuple[list[Action], list[Action]]:
     """Return the actions that stop tasks, and those that create one.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         slot: The desired state.
         items: The slot's tasks, highest (epoch, task id) first.
     """
-    leaving = [
-        item for item in items if item.task.stop or _is_exited_old_task(situation, slot, item)
-    ]
+    leaving = [item for item in items if item.task.stop or _is_exited_old_task(context, slot, item)]
     live = [item for item in items if item not in leaving]
     ends = stop_or_forget_tasks(
-        situation, leaving, ActionReason.ENDED, is_singleton=slot.is_singleton
+        context, leaving, ActionReason.ENDED, is_singleton=slot.is_singleton
     )
     if not live:
-        return ends, _create(situation, slot, leaving)
-    live.sort(key=lambda item: _keep_priority(situation, slot, item), reverse=True)  # stable
+        return ends, _create(context, slot, leaving)
+    live.sort(key=lambda item: _keep_priority(context, slot, item), reverse=True)  # stable
     keep, *others = live
-    standbys = _choose_standbys(situation, slot, keep, others)
+    standbys = _choose_standbys(context, slot, keep, others)
     for item in others:
         if item not in standbys:
-            is_beaten = situation.serves(keep) and not situation.serves(item)
+            is_beaten = context.serves(keep) and not context.serves(item)
             spare = ActionReason.NOT_NEEDED if is_beaten else ActionReason.DUPLICATE
-            reason = _reason_to_move(situation, slot, item) or spare
-            ends += stop_or_forget_tasks(situation, [item], reason, is_singleton=slot.is_singleton)
+            reason = _reason_to_move(context, slot, item) or spare
+            ends += stop_or_forget_tasks(context, [item], reason, is_singleton=slot.is_singleton)
     if not slot.may_begin:
         return ends, []
     if slot.is_singleton:
-        return _replace_singleton(situation, slot, keep, items, ends)
-    return ends, _move(situation, slot, keep)
+        return _replace_singleton(context, slot, keep, items, ends)
+    return ends, _move(context, slot, keep)
 
 
 def first_task(
-    situation: PlanningContext,
+    context: PlanningContext,
     slot: SlotKey,
     revision: ServiceRevision,
     pinned_to: NodeId | None = None,
     pins: tuple[VolumeKey, ...] = (),
 ) -> CreateTask:
     """Return the action that creates the first task of a slot."""
-    return CreateTask(
-        slot, situation.new_task_id(), revision, ActionReason.NEW_SLOT, pinned_to, pins
-    )
+    return CreateTask(slot, context.new_task_id(), revision, ActionReason.NEW_SLOT, pinned_to, pins)
 
 
 def stop_or_forget_tasks(
-    situation: PlanningContext,
+    context: PlanningContext,
     items: list[AssignedTask],
     reason: ActionReason,
     *,
@@ -213,107 +209,107 @@ def stop_or_forget_tasks(
     ends: list[Action] = []
     for item in items:
         task = item.task
-        if situation.has_ended(item, is_singleton=is_singleton):
+        if context.has_ended(item, is_singleton=is_singleton):
             ends.append(ForgetTask(task.slot, task.task_id, item.node_id, reason))
         elif not task.stop:
             ends.append(StopTask(task.slot, task.task_id, item.node_id, reason))
     return ends
 
 
-def must_leave_node(situation: PlanningContext, item: AssignedTask) -> bool:
+def must_leave_node(context: PlanningContext, item: AssignedTask) -> bool:
     """Return whether a task's node is a reason to replace it, whatever its revision."""
     task = item.task
-    record = situation.snapshot.service_revision(task.slot.service_key, task.service_revision)
+    record = context.snapshot.service_revision(task.slot.service_key, task.service_revision)
     slot = Slot(task.slot, task.service_revision, record.spec if record else None)
-    return _reason_to_move(situation, slot, item) is not None
+    return _reason_to_move(context, slot, item) is not None
 
 
-def _needs_new_revision(situation: PlanningContext, slot: Slot, item: AssignedTask) -> bool:
-    return slot.may_replace and not situation.matches_revision(item, slot.revision)
+def _needs_new_revision(context: PlanningContext, slot: Slot, item: AssignedTask) -> bool:
+    return slot.may_replace and not context.matches_revision(item, slot.revision)
 
 
-def _is_exited_old_task(situation: PlanningContext, slot: Slot, item: AssignedTask) -> bool:
+def _is_exited_old_task(context: PlanningContext, slot: Slot, item: AssignedTask) -> bool:
     """Return whether a task of another revision has exited, so that it needs no replacing."""
     return (
-        _needs_new_revision(situation, slot, item)
-        and situation.has_reported_end(item)
-        and not situation.is_given_up(item)
+        _needs_new_revision(context, slot, item)
+        and context.has_reported_end(item)
+        and not context.is_given_up(item)
     )
 
 
-def _keep_priority(situation: PlanningContext, slot: Slot, item: AssignedTask) -> tuple[int, ...]:
+def _keep_priority(context: PlanningContext, slot: Slot, item: AssignedTask) -> tuple[int, ...]:
     """Return the rank of a task among several of one slot, before (epoch, task id).
 
     A task that need not be replaced wins, since ids within an epoch do not tell which of two is
     newer. Then one that serves wins, then one that would if its node returned.
     """
-    reason = _reason_to_move(situation, slot, item)
-    is_present = not situation.is_given_up(item)
+    reason = _reason_to_move(context, slot, item)
+    is_present = not context.is_given_up(item)
     may_return = reason is ActionReason.NODE_DOWN and slot.may_overlap
     return (
         is_present and reason is None,
-        situation.serves(item),
-        _last_health(situation, item) if is_present or may_return else _LastHealth.NOT_READY,
+        context.serves(item),
+        _last_health(context, item) if is_present or may_return else _LastHealth.NOT_READY,
         is_present,
-        not situation.has_ended(item, is_singleton=slot.is_singleton),
+        not context.has_ended(item, is_singleton=slot.is_singleton),
     )
 
 
-def _last_health(situation: PlanningContext, item: AssignedTask) -> _LastHealth:
-    attempt = situation.attempt(item)
+def _last_health(context: PlanningContext, item: AssignedTask) -> _LastHealth:
+    attempt = context.attempt(item)
     if attempt is None:
         return _LastHealth.UNKNOWN
     return _LastHealth.READY if is_ready(attempt) else _LastHealth.NOT_READY
 
 
 def _choose_standbys(
-    situation: PlanningContext, slot: Slot, keep: AssignedTask, others: list[AssignedTask]
+    context: PlanningContext, slot: Slot, keep: AssignedTask, others: list[AssignedTask]
 ) -> list[AssignedTask]:
     """Return the tasks that stay beside the one to keep until it serves."""
-    if slot.is_singleton or situation.serves(keep):
+    if slot.is_singleton or context.serves(keep):
         return []
-    attempt = situation.attempt(keep)
+    attempt = context.attempt(keep)
     has_completed = attempt is not None and attempt.state is AttemptState.COMPLETED
 
     def may_stay(item: AssignedTask) -> bool:
-        reason = _reason_to_move(situation, slot, item)
+        reason = _reason_to_move(context, slot, item)
         if reason in (None, ActionReason.NODE_DOWN):
-            is_over = has_completed or situation.has_reported_end(item)
+            is_over = has_completed or context.has_reported_end(item)
             return slot.may_overlap and not is_over
-        return _update_order(situation, slot, item, reason) is UpdateOrder.START_FIRST
+        return _update_order(context, slot, item, reason) is UpdateOrder.START_FIRST
 
     candidates = list(filter(may_stay, others))
-    if serving := [item for item in candidates if situation.serves(item)]:
+    if serving := [item for item in candidates if context.serves(item)]:
         return serving[:1]
     maybe_healthy = [
-        item for item in candidates if _last_health(situation, item) is not _LastHealth.NOT_READY
+        item for item in candidates if _last_health(context, item) is not _LastHealth.NOT_READY
     ]
-    if maybe_healthy or _reason_to_move(situation, slot, keep) is not None:
+    if maybe_healthy or _reason_to_move(context, slot, keep) is not None:
         return maybe_healthy
     return candidates[:1]  # it may become ready before the one to keep
 
 
-def _create(situation: PlanningContext, slot: Slot, leaving: list[AssignedTask]) -> list[Action]:
+def _create(context: PlanningContext, slot: Slot, leaving: list[AssignedTask]) -> list[Action]:
     """Return the new task of a slot without a live one, once the order allows it."""
     if not slot.may_begin:
         return []
     waits = slot.is_singleton or slot.order is UpdateOrder.STOP_FIRST
     are_stopped = all(
-        situation.has_ended(item, is_singleton=slot.is_singleton)
-        or (slot.may_overlap and situation.is_engine_unavailable(item.node_id))
+        context.has_ended(item, is_singleton=slot.is_singleton)
+        or (slot.may_overlap and context.is_engine_unavailable(item.node_id))
         for item in leaving
     )
     if waits and not are_stopped:
         return []
     if not leaving:
-        return [first_task(situation, slot.key, slot.revision, slot.pinned_to, slot.pins)]
-    reason = _reason_to_move(situation, slot, leaving[0]) or ActionReason.ENDED
-    task_id = situation.new_task_id()
+        return [first_task(context, slot.key, slot.revision, slot.pinned_to, slot.pins)]
+    reason = _reason_to_move(context, slot, leaving[0]) or ActionReason.ENDED
+    task_id = context.new_task_id()
     return [CreateTask(slot.key, task_id, slot.revision, reason, slot.pinned_to, slot.pins)]
 
 
 def _replace_singleton(
-    situation: PlanningContext,
+    context: PlanningContext,
     slot: Slot,
     keep: AssignedTask,
     items: list[AssignedTask],
@@ -323,10 +319,10 @@ def _replace_singleton(
 
     A plan never contains both its end and its successor, since a round could then run both.
     """
-    reason = _reason_to_move(situation, slot, keep)
+    reason = _reason_to_move(context, slot, keep)
     if reason is None:
         return ends, []
-    if not situation.is_given_up(keep, is_singleton=True):
+    if not context.is_given_up(keep, is_singleton=True):
         task_id = keep.task.task_id  # the successor gets its id in a later plan
         move = MoveTask(
             slot.key,
@@ -340,31 +336,31 @@ def _replace_singleton(
         )
         ends += [
             replace(end, next_move=move) if isinstance(end, StopTask) else end
-            for end in stop_or_forget_tasks(situation, [keep], reason, is_singleton=True)
+            for end in stop_or_forget_tasks(context, [keep], reason, is_singleton=True)
         ]
         return ends, []
     others = [item for item in items if item is not keep]
-    is_alone = all(situation.has_ended(item, is_singleton=True) for item in others)
-    return ends, _move(situation, slot, keep) if is_alone else []
+    is_alone = all(context.has_ended(item, is_singleton=True) for item in others)
+    return ends, _move(context, slot, keep) if is_alone else []
 
 
-def _move(situation: PlanningContext, slot: Slot, keep: AssignedTask) -> list[Action]:
+def _move(context: PlanningContext, slot: Slot, keep: AssignedTask) -> list[Action]:
     """Return the move of a slot's only live task, if there is a reason for it."""
-    reason = _reason_to_move(situation, slot, keep)
+    reason = _reason_to_move(context, slot, keep)
     if reason is None:
         return []
     target = slot.pinned_to
     if reason is ActionReason.REBALANCED:
-        target = situation.leaving[keep.task.task_id].to_node
+        target = context.leaving[keep.task.task_id].to_node
     return [
         MoveTask(
             slot.key,
             keep.task.task_id,
             keep.node_id,
-            situation.new_task_id(),
+            context.new_task_id(),
             slot.revision,
             reason,
-            _update_order(situation, slot, keep, reason),
+            _update_order(context, slot, keep, reason),
             target,
             slot.pins,
         )
@@ -372,15 +368,15 @@ def _move(situation: PlanningContext, slot: Slot, keep: AssignedTask) -> list[Ac
 
 
 def _update_order(
-    situation: PlanningContext, slot: Slot, item: AssignedTask, reason: ActionReason | None
+    context: PlanningContext, slot: Slot, item: AssignedTask, reason: ActionReason | None
 ) -> UpdateOrder:
     """Return whether a task ends before or after its successor starts."""
     if slot.is_singleton or reason is ActionReason.NODE_REMOVED:
         return UpdateOrder.STOP_FIRST
     if reason is ActionReason.NODE_DOWN:
-        may_return = slot.may_overlap and not situation.has_reported_end(item)
+        may_return = slot.may_overlap and not context.has_reported_end(item)
         return UpdateOrder.START_FIRST if may_return else UpdateOrder.STOP_FIRST
-    if slot.may_overlap and situation.is_engine_unavailable(item.node_id):
+    if slot.may_overlap and context.is_engine_unavailable(item.node_id):
         return UpdateOrder.START_FIRST  # the node could not stop it
     is_planned = reason in _PLANNED_MOVE_REASONS or (
         reason is ActionReason.NODE_UNSUITABLE and slot.pinned_to is None
@@ -389,36 +385,36 @@ def _update_order(
 
 
 def _reason_to_move(
-    situation: PlanningContext, slot: Slot, item: AssignedTask
+    context: PlanningContext, slot: Slot, item: AssignedTask
 ) -> ActionReason | None:
     """Return why a task must be replaced, or None. An unknown node is not a reason."""
-    is_lost = situation.is_given_up(item, is_singleton=slot.is_singleton)
-    if not situation.is_registered(item.node_id):
+    is_lost = context.is_given_up(item, is_singleton=slot.is_singleton)
+    if not context.is_registered(item.node_id):
         return ActionReason.NODE_REMOVED if is_lost else None
-    is_down = situation.is_down(item.node_id)
+    is_down = context.is_down(item.node_id)
     if is_lost or is_down:
         if not is_lost or (slot.waits_for_node and slot.pinned_to == item.node_id):
             return None
         return ActionReason.NODE_DOWN if is_down else ActionReason.NODE_UNREACHABLE
-    if _needs_new_revision(situation, slot, item):
+    if _needs_new_revision(context, slot, item):
         return slot.replaces_for
     if slot.pinned_to is not None:
         return ActionReason.NODE_UNSUITABLE if item.node_id != slot.pinned_to else None
-    if slot.spec is not None and is_stuck(situation, slot.spec, item):
+    if slot.spec is not None and is_stuck(context, slot.spec, item):
         return ActionReason.ENGINE_UNAVAILABLE
-    if slot.may_leave and situation.is_drained(item.node_id):
+    if slot.may_leave and context.is_drained(item.node_id):
         return ActionReason.NODE_DRAINED
-    if situation.is_isolated(item.node_id) and (slot.may_leave or not slot.is_shared):
+    if context.is_isolated(item.node_id) and (slot.may_leave or not slot.is_shared):
         return ActionReason.NODE_ISOLATED
-    if slot.spec is not None and not _may_stay(situation, slot.spec, item.node_id):
+    if slot.spec is not None and not _may_stay(context, slot.spec, item.node_id):
         return ActionReason.NODE_UNSUITABLE
-    leaving = situation.leaving.get(item.task.task_id)
+    leaving = context.leaving.get(item.task.task_id)
     return leaving.reason if leaving is not None and slot.may_leave else None
 
 
-def _may_stay(situation: PlanningContext, spec: ServiceSpec, node_id: NodeId) -> bool:
+def _may_stay(context: PlanningContext, spec: ServiceSpec, node_id: NodeId) -> bool:
     """Return whether a node still suits a service; True if the node is unknown."""
-    record, node = situation.snapshot.nodes.get(node_id), situation.node(node_id)
+    record, node = context.snapshot.nodes.get(node_id), context.node(node_id)
     if record is None or node is None or node.info is None:
         return True
     return is_eligible(spec, record, node.info, has_task=True)

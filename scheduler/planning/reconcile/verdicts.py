@@ -46,13 +46,13 @@ _SKEW_MAX_S: Final = 60.0  # between the clocks of two leaders
 _GONE_REASON: Final = "its subject is gone"
 
 
-def housekeeping_changes(situation: PlanningContext) -> list[VerdictChange]:
+def housekeeping_changes(context: PlanningContext) -> list[VerdictChange]:
     """Return new verdicts about nodes, and deletions of what is no longer needed."""
     return [
-        *_node_verdict_changes(situation),
-        *_obsolete_assignments(situation),
-        *_obsolete_rollouts_and_results(situation),
-        *_obsolete_job_records(situation),
+        *_node_verdict_changes(context),
+        *_obsolete_assignments(context),
+        *_obsolete_rollouts_and_results(context),
+        *_obsolete_job_records(context),
     ]
 
 
@@ -85,11 +85,11 @@ def _key_of(verdict: Verdict) -> str:
             return volume_key(verdict.project, verdict.volume)
 
 
-def _node_verdict_changes(situation: PlanningContext) -> Iterable[VerdictChange]:
+def _node_verdict_changes(context: PlanningContext) -> Iterable[VerdictChange]:
     """Yield changes of the verdicts on nodes that are down, which a new leader relies on."""
-    stored = situation.snapshot.node_verdicts
-    for node_id in sorted(situation.snapshot.nodes):
-        node, verdict = situation.node(node_id), stored.get(node_id)
+    stored = context.snapshot.node_verdicts
+    for node_id in sorted(context.snapshot.nodes):
+        node, verdict = context.node(node_id), stored.get(node_id)
         if node is None:
             continue
         if node.condition is NodeCondition.DOWN and verdict is None:
@@ -97,41 +97,41 @@ def _node_verdict_changes(situation: PlanningContext) -> Iterable[VerdictChange]
         elif node.condition is NodeCondition.READY and verdict is not None:
             yield VerdictDrop(verdict, "node is back")
     for node_id in sorted(stored):  # of a removed node: kept while it has tasks
-        if situation.is_registered(node_id):
+        if context.is_registered(node_id):
             continue
-        if node_id not in situation.snapshot.assignments:
+        if node_id not in context.snapshot.assignments:
             yield VerdictDrop(stored[node_id], _GONE_REASON)
-        elif not 0 < stored[node_id].down_since_unix_s <= situation.now_unix_s + _SKEW_MAX_S:
+        elif not 0 < stored[node_id].down_since_unix_s <= context.now_unix_s + _SKEW_MAX_S:
             # The scheduler that removed it has another clock, or this one was ahead.
-            yield VerdictPut(NodeVerdict(node_id, situation.now_unix_s), "node removed")
+            yield VerdictPut(NodeVerdict(node_id, context.now_unix_s), "node removed")
 
 
-def _obsolete_assignments(situation: PlanningContext) -> Iterable[VerdictChange]:
-    for node_id, assignment in sorted(situation.snapshot.assignments.items()):
-        if not assignment.tasks and not situation.is_registered(node_id):
+def _obsolete_assignments(context: PlanningContext) -> Iterable[VerdictChange]:
+    for node_id, assignment in sorted(context.snapshot.assignments.items()):
+        if not assignment.tasks and not context.is_registered(node_id):
             yield AssignmentDrop(node_id, "node removed")
 
 
-def _obsolete_rollouts_and_results(situation: PlanningContext) -> Iterable[VerdictChange]:
-    services = situation.snapshot.services
-    unreadable = situation.damage.projects
-    for key, rollout in sorted(situation.snapshot.rollouts.items()):
+def _obsolete_rollouts_and_results(context: PlanningContext) -> Iterable[VerdictChange]:
+    services = context.snapshot.services
+    unreadable = context.damage.projects
+    for key, rollout in sorted(context.snapshot.rollouts.items()):
         if key not in services and key.project not in unreadable:
             yield VerdictDrop(rollout, _GONE_REASON)
-    for slot, verdict in sorted(situation.snapshot.job_verdicts.items()):
+    for slot, verdict in sorted(context.snapshot.job_verdicts.items()):
         if slot.service_key not in services and slot.project not in unreadable:
             yield VerdictDrop(verdict, _GONE_REASON)
 
 
-def _obsolete_job_records(situation: PlanningContext) -> Iterable[VerdictChange]:
+def _obsolete_job_records(context: PlanningContext) -> Iterable[VerdictChange]:
     """Yield deletions for the records of jobs that are gone, or no longer scheduled."""
-    services = situation.snapshot.services
-    unreadable = situation.damage.projects
-    for key, cron_verdict in sorted(situation.snapshot.cron_verdicts.items()):
+    services = context.snapshot.services
+    unreadable = context.damage.projects
+    for key, cron_verdict in sorted(context.snapshot.cron_verdicts.items()):
         record = services.get(key)
         is_scheduled = record is not None and record.spec.dray.schedule not in ("", ONLY_BY_HAND)
         if not is_scheduled and key.project not in unreadable:
             yield VerdictDrop(cron_verdict, "it does not run by the clock")
-    for (key, _), verdict in sorted(situation.snapshot.run_verdicts.items()):
+    for (key, _), verdict in sorted(context.snapshot.run_verdicts.items()):
         if key not in services and key.project not in unreadable:
             yield VerdictDrop(verdict, _GONE_REASON)

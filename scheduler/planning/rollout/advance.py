@@ -163,8 +163,8 @@ def advance_rollout(
     if is_refused:
         policy = replace(policy, failure_action=FailureAction.ROLLBACK)
     if is_refused or _exceeds_failure_ratio(verdict, policy, len(slots)):
-        why = next((view.why for view in failed_views), "")
-        failed = _fail(verdict, policy, why, no_way_back=no_way_back, now_unix_s=now_unix_s)
+        reason = next((view.why for view in failed_views), "")
+        failed = _fail(verdict, policy, reason, no_way_back=no_way_back, now_unix_s=now_unix_s)
         if failed is not None:  # the next step handles the rollback, with its own target
             return RolloutStep(failed, target, _waiting_slots(slots, failed), now_unix_s)
     if not is_back:
@@ -243,18 +243,18 @@ def _roll_back_canary(
     slots: Mapping[int, SlotView],
     now_unix_s: float,
 ) -> RolloutVerdict:
-    why, percent = progress.errors, progress.verdict.percent
+    cause, percent = progress.errors, progress.verdict.percent
     if progress.failed:
         name = f"{verdict.service.service}.{progress.failed[0]}"
         reason = slots[progress.failed[0]].why
-        why = f"{name} failed{f': {reason}' if reason else ''}"
+        cause = f"{name} failed{f': {reason}' if reason else ''}"
     return replace(
         verdict,
         state=RolloutState.ROLLING_BACK,
         started_unix_s=now_unix_s,
         failed_slots=(),
         message=f"revision {verdict.to_revision} was rolled back at {percent} % of the traffic: "
-        f"{why}",
+        f"{cause}",
         canary=replace(progress.verdict, percent=0),
     )
 
@@ -392,14 +392,19 @@ def _exceeds_failure_ratio(verdict: RolloutVerdict, policy: UpdatePolicy, total:
 
 
 def _fail(
-    verdict: RolloutVerdict, policy: UpdatePolicy, why: str, *, no_way_back: str, now_unix_s: float
+    verdict: RolloutVerdict,
+    policy: UpdatePolicy,
+    reason: str,
+    *,
+    no_way_back: str,
+    now_unix_s: float,
 ) -> RolloutVerdict | None:
     """Return the state of a failed rollout; None: it continues."""
     service = verdict.service.service
     slot_names = ", ".join(f"{service}.{number}" for number in verdict.failed_slots[:5])
     is_back = verdict.state is RolloutState.ROLLING_BACK
     revision = verdict.from_revision if is_back else verdict.to_revision
-    message = f"revision {revision} failed at {slot_names}{f': {why}' if why else ''}"
+    message = f"revision {revision} failed at {slot_names}{f': {reason}' if reason else ''}"
     if policy.failure_action is FailureAction.CONTINUE:
         return None
     if policy.failure_action is FailureAction.ROLLBACK and not is_back and not no_way_back:

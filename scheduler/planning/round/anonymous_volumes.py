@@ -66,7 +66,11 @@ def place_at_home(
         plan: The plan that they are from.
         place: Returns the groups and the placement of actions, without changing anything.
     """
-    at_home = {action.slot: action for action in _at_home(wanted, homes)} if homes else {}
+    at_home = (
+        {action.slot: action for action in _restrict_to_volume_nodes(wanted, homes)}
+        if homes
+        else {}
+    )
     groups, placement = place([at_home.get(action.slot, action) for action in wanted])
     if not at_home:
         return groups, placement
@@ -85,7 +89,7 @@ def place_at_home(
     )
 
 
-def _at_home(
+def _restrict_to_volume_nodes(
     wanted: Sequence[_Begin],
     homes: Mapping[SlotKey, Sequence[NodeId]],
 ) -> Iterator[CreateTask]:

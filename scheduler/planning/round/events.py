@@ -106,10 +106,10 @@ def round_events(round_plan: RoundPlan, done: Iterable[Step]) -> Iterator[EventD
         )
         nodes = homes.get(action.slot, ())
         if added is not None and nodes and added != nodes[0]:
-            yield _left_behind(snapshot, action.slot, added, nodes)
+            yield _volume_left_behind_event(snapshot, action.slot, added, nodes)
 
 
-def _left_behind(
+def _volume_left_behind_event(
     snapshot: Snapshot, slot: SlotKey, node_id: NodeId, homes: Sequence[NodeId]
 ) -> EventDraft:
     """Return the warning for a task that starts away from the anonymous volumes of its slot."""
@@ -132,13 +132,13 @@ def pending_reasons_and_events(
     pending: dict[SlotKey, str] = {}
     drafts: list[EventDraft] = []
     for unplaced in round_plan.placement.unplaced:
-        why = _pending_reason(unplaced)
-        fresh = [slot for slot in unplaced.slots if told.get(slot) != why]
-        pending.update(dict.fromkeys(unplaced.slots, why))
+        reason = _pending_reason(unplaced)
+        fresh = [slot for slot in unplaced.slots if told.get(slot) != reason]
+        pending.update(dict.fromkeys(unplaced.slots, reason))
         if fresh:
             first = fresh[0]
             more = f" and {len(fresh) - 1} more" if len(fresh) > 1 else ""
-            message = f"{_subject(first)}{more}: no suitable node: {why}"
+            message = f"{_subject(first)}{more}: no suitable node: {reason}"
             drafts.append(
                 EventDraft(EventKind.TASK, EventLevel.WARNING, _subject(first), message, "no room")
             )

@@ -102,11 +102,11 @@ class FailingProjects:
         failing = {name: known[name] for name in known if name not in tried and name in existing}
         fresh = []
         for name, failure in failed.items():
-            why = _describe_failure(failure.error)
-            if name not in known or known[name].why != why:
+            reason = _describe_failure(failure.error)
+            if name not in known or known[name].why != reason:
                 fresh.append(failure)
             services = _services(name, snapshot)
-            failing[name] = _FailedProject(snapshot.projects.get(name), services, now_s, why)
+            failing[name] = _FailedProject(snapshot.projects.get(name), services, now_s, reason)
         self._projects = failing
         return fresh
 

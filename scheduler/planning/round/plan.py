@@ -65,7 +65,7 @@ class RoundPlan:
 def plan_round(
     snapshot: Snapshot,
     observed: Observed,
-    fleet: NodeColumns,
+    node_columns: NodeColumns,
     *,
     epoch: Epoch,
     now_unix_s: float,
@@ -73,12 +73,12 @@ def plan_round(
     scope: Scope | None = None,
     steps_max: int = STEPS_MAX,
 ) -> RoundPlan:
-    """Return the plan of a round. Only `fleet` is changed.
+    """Return the plan of a round. Only `node_columns` is changed.
 
     Args:
         snapshot: The store.
         observed: The reports of nodes.
-        fleet: The columns of the last round.
+        node_columns: The columns of the last round.
         epoch: The leader's term.
         now_unix_s: Wall clock.
         ids: Makes the ids of new tasks.
@@ -86,7 +86,7 @@ def plan_round(
         steps_max: Limit of the steps in a round, unless gangs need more.
     """
     plan = reconcile(snapshot, observed, now_unix_s, ids, scope)
-    plan, held_back = hold_unplaceable_updates(snapshot, observed, fleet, plan)
+    plan, held_back = hold_unplaceable_updates(snapshot, observed, node_columns, plan)
     wanted = [
         action
         for action in plan.actions
@@ -95,7 +95,7 @@ def plan_round(
     placement = PlacementResult()
     if wanted:
         held = TaskIndex(snapshot) if scope is None else scope.held
-        view = fleet.view(snapshot, observed)
+        view = node_columns.view(snapshot, observed)
 
         def place_all(
             begins: Sequence[CreateTask | MoveTask],
@@ -106,7 +106,7 @@ def plan_round(
         homes = home_nodes(snapshot, observed, plan)
         groups, placement = place_at_home(wanted, homes, plan, place_all)
         plan, placement = fall_back_to_stop_first(
-            snapshot, fleet, view, plan, groups, placement, scope
+            snapshot, node_columns, view, plan, groups, placement, scope
         )
     if held_back:
         placement = replace(placement, unplaced=(*placement.unplaced, *held_back))

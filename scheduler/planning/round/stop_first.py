@@ -45,7 +45,7 @@ _HeldTasks: TypeAlias = Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]
 
 def fall_back_to_stop_first(
     snapshot: Snapshot,
-    fleet: NodeColumns,
+    node_columns: NodeColumns,
     view: ClusterView,
     plan: Plan,
     groups: Sequence[TaskGroup],
@@ -56,7 +56,7 @@ def fall_back_to_stop_first(
 
     Args:
         snapshot: The snapshot of the plan.
-        fleet: The nodes.
+        node_columns: The nodes.
         view: The view that placement used.
         plan: The plan.
         groups: The groups that were to be placed.
@@ -82,7 +82,7 @@ def fall_back_to_stop_first(
             continue  # something changes there already: check again in the next round
         tries += 1
         alone = replace(group_of[action.slot], slots=(action.slot,), gang="", household=None)
-        if _fits_without(snapshot, fleet, view, action, alone):
+        if _fits_without(snapshot, node_columns, view, action, alone):
             converted[action.slot] = replace(action, order=UpdateOrder.STOP_FIRST)
             taken.add(action.old_node_id)
     ending = _slots_with_stopping_task(refused, held)
@@ -92,8 +92,8 @@ def fall_back_to_stop_first(
         subject_of(slot.service_key): refused[slot].refusals[0].reason.value for slot in converted
     }
     new_notes = tuple(
-        Note(subject, f"the update stops old tasks first: there is no room for both ({why})")
-        for subject, why in notes.items()
+        Note(subject, f"the update stops old tasks first: there is no room for both ({reason})")
+        for subject, reason in notes.items()
     )
     actions = tuple(converted.get(action.slot, action) for action in plan.actions)
     left = _without_slots(placement.unplaced, converted.keys() | ending)
@@ -117,10 +117,14 @@ def _is_unplaced_update(
 
 
 def _fits_without(
-    snapshot: Snapshot, fleet: NodeColumns, view: ClusterView, action: MoveTask, group: TaskGroup
+    snapshot: Snapshot,
+    node_columns: NodeColumns,
+    view: ClusterView,
+    action: MoveTask,
+    group: TaskGroup,
 ) -> bool:
     """Return whether the new task would fit on the old one's node without the old one."""
-    node = fleet.without_tasks(snapshot, action.old_node_id, {action.old_task_id})
+    node = node_columns.without_tasks(snapshot, action.old_node_id, {action.old_task_id})
     if node is None:
         return False
     result = place(update_view(view, [node]), [group])

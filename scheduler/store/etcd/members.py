@@ -155,7 +155,7 @@ class EtcdMembers:
                 to another cluster.
         """
         members = await self.list()
-        known = _at(members, peer_url)
+        known = _find_by_peer_url(members, peer_url)
         other = next(
             (member for member in members if member.name == name and member is not known), None
         )
@@ -212,7 +212,7 @@ class EtcdMembers:
         """
 
         async def promote() -> None:
-            member = _at(await self.list(), peer_url)
+            member = _find_by_peer_url(await self.list(), peer_url)
             if member is None:
                 raise NotFound(f"etcd has no server at {peer_url}", hint="let it join first")
             if member.is_learner:
@@ -239,7 +239,7 @@ class EtcdMembers:
         """
         members = await self.list()
         named = next((candidate for candidate in members if name and candidate.name == name), None)
-        member = named or _at(members, peer_url)
+        member = named or _find_by_peer_url(members, peer_url)
         if member is None:
             return False
         if len(members) == 1:
@@ -307,7 +307,7 @@ def _members_down_error(error: Unavailable, refused: str) -> DrayError:
     return FailedPrecondition(refused, hint=_OFFLINE_MEMBERS_HINT)
 
 
-def _at(members: Sequence[EtcdMember], peer_url: str) -> EtcdMember | None:
+def _find_by_peer_url(members: Sequence[EtcdMember], peer_url: str) -> EtcdMember | None:
     return next((member for member in members if peer_url in member.peer_urls), None)
 
 

@@ -47,7 +47,7 @@ def user(authority, name):
 async def token_for(client, authority, kind, **options):
     """Make a token and return it."""
     token = Token.new(authority.key.public_key())
-    reply = await client.create_token(token.own_authority(NOW_S).pem, kind, **options)
+    reply = await client.create_token(token.derive_ca(NOW_S).pem, kind, **options)
     assert reply.authority == authority.pem
     assert reply.token.created_by == "root"
     return token

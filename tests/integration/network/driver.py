@@ -28,7 +28,7 @@ from dray.node.dns.core.resolv_conf import DNS_PORT
 from dray.node.dns.core.zone import ZoneConfig
 from dray.node.dns.nameserver import ServerConfig
 from dray.node.dns.service import NodeDns
-from dray.node.doctor import examine, report
+from dray.node.doctor import check_host, report
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig
 from dray.node.network.core.ipam import gateway
@@ -131,7 +131,7 @@ class Driver:
         """Return what `dray node doctor` prints about the host."""
         engine, out = EngineNetworks(DOCKER_SOCKET), io.StringIO()
         try:
-            report(await examine(config, engine), out)
+            report(await check_host(config, engine), out)
         finally:
             await engine.close()
         return out.getvalue().splitlines()

@@ -102,7 +102,7 @@ class Secure:
         token, key = Token.new(self.authority.key.public_key()), new_key()
         now_s = SystemClock().unix_s()
         async with self.root() as root:
-            await root.create_token(token.own_authority(now_s).pem, TokenKind.WORKER)
+            await root.create_token(token.derive_ca(now_s).pem, TokenKind.WORKER)
         async with Client([self.address], tls=token.tls(now_s)) as client:
             reply = await client.join(certificate_request(key), node_id=joining, node_name=name)
         return Tls(reply.certificate, key_pem(key), reply.authorities, SERVER_NAME)

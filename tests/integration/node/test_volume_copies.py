@@ -24,7 +24,7 @@ from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import VolumeRequest
 from dray.node.volumes import staging
-from dray.node.volumes.directories import aside_path, find_directory, staging_path
+from dray.node.volumes.directories import find_directory, old_data_path, staging_path
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.node.volumes.tree import Tree, write_flags
 from dray.views import VolumeTarget
@@ -254,7 +254,7 @@ def test_a_swap_in_steps_is_undone_after_a_crash(cluster: Cluster) -> None:
     """On a file system that cannot exchange two directories."""
     staging._swap_in_steps(str(cluster.first), str(cluster.second))
     assert (os.listdir(cluster.first), os.listdir(cluster.second)) == ([], ["old"])
-    cluster.second.rename(aside_path(str(cluster.second)))
+    cluster.second.rename(old_data_path(str(cluster.second)))
     assert os.listdir(find_directory("data", str(cluster.second))) == ["old"]
 
 

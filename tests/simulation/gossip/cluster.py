@@ -197,7 +197,7 @@ class GossipCluster:
         world, host = self.world, self._hosts[name]
         if world.machine(host) is not machine:
             return
-        if world.is_running(host) and (silent := pulse.beat(machine.core.neighbour())):
+        if world.is_running(host) and (silent := pulse.send_next_echo(machine.core.neighbour())):
             self.command(name, EchoRepliesStopped(silent))
         world.at(world.now_s + ECHO_INTERVAL_S, lambda: self._beat(name, machine, pulse))
 

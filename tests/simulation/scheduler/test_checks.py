@@ -50,5 +50,7 @@ def test_a_missing_fence_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
         return tuple(each for each in fences_of(snapshot, leader) if each != leader)
 
     monkeypatch.setattr(rounds, "fences_of", unfenced)
-    monkeypatch.setattr(rounds.SchedulingLoop, "_why", lambda *_: rounds._End.CONFLICT)
+    monkeypatch.setattr(
+        rounds.SchedulingLoop, "_classify_conflict", lambda *_: rounds._End.CONFLICT
+    )
     assert is_found("after it had ended", 17)

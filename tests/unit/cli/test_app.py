@@ -17,7 +17,7 @@ import pytest
 from dray import __version__
 from dray.addresses import HostPort
 from dray.cli import connection as session
-from dray.cli.app import VERBS, _meant, _parser, main
+from dray.cli.app import VERBS, _expand_aliases, _parser, main
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError, exit_code_of
 from dray.cli.settings import CliSettings
@@ -156,7 +156,7 @@ def test_what_docker_compose_has_before_the_verb(tmp_path: Path, capsys: Capture
     assert "name: shop" in shown[0]
     parser = _parser()
     for verb in ("logs", "ps", "up"):
-        given, rest = parser.parse_known_args(_meant(["-f", "shop.yaml", verb, "web"]))
+        given, rest = parser.parse_known_args(_expand_aliases(["-f", "shop.yaml", verb, "web"]))
         assert (given.files, given.services, rest) == (["shop.yaml"], ["web"], [])
 
 
@@ -171,7 +171,7 @@ def test_what_docker_compose_has_before_the_verb(tmp_path: Path, capsys: Capture
 )
 def test_both_kinds_of_flags_before_the_verb(arguments: list[str]) -> None:
     """Those of `docker compose` and those of this program may stand in any order."""
-    given, rest = _parser().parse_known_args(_meant(arguments))
+    given, rest = _parser().parse_known_args(_expand_aliases(arguments))
     assert (given.verb, given.files, rest) == ("up", ["shop.yaml"], [])
     assert (given.host, given.insecure) == ("a:1", True)
 

@@ -115,7 +115,7 @@ def test_services_of_the_file_need_no_cluster(
     def unanswered(*_: object) -> None:
         raise Unavailable("the cluster does not answer in time")
 
-    monkeypatch.setattr(completion_candidates, "_ask", unanswered)
+    monkeypatch.setattr(completion_candidates, "_query_cluster", unanswered)
     monkeypatch.chdir(tmp_path)
     (tmp_path / "compose.yaml").write_text("services: {web: {image: a}, db: {image: b}}")
     assert main(["completion", "names", "logs"], {}) == 0

@@ -17,9 +17,9 @@ from rich.console import Console
 from dray.cli.app import _parser, main
 from dray.cli.archives import TarStream, unpack
 from dray.cli.command_line.targets import ServiceTarget, parse_services, parse_target
-from dray.cli.commands.cp import _elsewhere
+from dray.cli.commands.cp import _parse_remote_path
 from dray.cli.commands.exec import _start
-from dray.cli.commands.up import _tell_orphans, add_source_position
+from dray.cli.commands.up import _warn_about_orphans, add_source_position
 from dray.cli.compose.selection import scaled, select
 from dray.cli.console.status_line import StatusLine
 from dray.cli.console.top import screen
@@ -290,7 +290,7 @@ def test_top_shows_first_what_is_not_well() -> None:
 )
 def test_which_side_of_a_copy_is_in_a_container(text: str, place: tuple[str, str] | None) -> None:
     """An absolute path after a name is; all else is a file here."""
-    assert _elsewhere(text) == place
+    assert _parse_remote_path(text) == place
 
 
 async def _archive(source: Path, entry: str) -> tuple[io.BytesIO, int]:
@@ -394,10 +394,10 @@ def test_services_that_the_file_lacks_are_told_and_those_left_out_are_not() -> N
         ServiceChange("old", ChangeKind.KEPT, ServiceRevision(1)),
         ServiceChange("web", ChangeKind.CREATED, ServiceRevision(1)),
     ]
-    left = _tell_orphans(context, "shop", changes, {"web", "db"})
+    left = _warn_about_orphans(context, "shop", changes, {"web", "db"})
     assert [each.service for each in left] == ["old", "web"]
     assert "does not have: old; they keep running" in err.getvalue()
-    assert _tell_orphans(context, "shop", changes[:1], {"web", "db"}) == []
+    assert _warn_about_orphans(context, "shop", changes[:1], {"web", "db"}) == []
     assert err.getvalue().count("warning") == 1
 
 

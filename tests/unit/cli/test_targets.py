@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.app import _meant, _parser
+from dray.cli.app import _expand_aliases, _parser
 from dray.cli.command_line.targets import explicit_project, resolve_project
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
@@ -48,7 +48,7 @@ def test_a_project_is_found_by_the_flags_it_was_started_with(folder: Path, verb:
     """`down` with the variables of `up` ends what that has started, and not another project."""
     flags = ["--project-directory", str(folder), "--env-file", str(folder / "prod.env")]
     arguments = [*flags, "--profile", "debug", verb, *BY_PROJECT[verb]]
-    given, rest = _parser().parse_known_args(_meant(arguments))
+    given, rest = _parser().parse_known_args(_expand_aliases(arguments))
     assert (given.verb, rest) == (verb, [])
     assert resolve_project(given, _context()) == "shop"
     assert explicit_project(given, _context()) == "shop"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dray.docker_api.core.service_requests import _merged
+from dray.docker_api.core.service_requests import _merge_changes
 from dray.model import PublishedPort
 
 
@@ -13,4 +13,4 @@ def test_a_port_keeps_its_address_beside_a_new_one() -> None:
     local = PublishedPort(9000, 9000, host_ip="127.0.0.1")
     told, new = replace(local, host_ip=""), PublishedPort(443, 443)
     for stored, shown in (((local,), (told,)), ((local, new), (told, new))):
-        assert _merged(stored, shown, (new, told)) == (new, local)
+        assert _merge_changes(stored, shown, (new, told)) == (new, local)

@@ -9,7 +9,7 @@ import pytest
 
 from dray.docker_api.core.answers.service_specs import service_spec
 from dray.docker_api.core.names import NO_STACK, ProjectNames, known_names
-from dray.docker_api.core.service_requests import changed_service, new_service
+from dray.docker_api.core.service_requests import apply_service_changes, new_service
 from dray.docker_api.core.spelling import SPELLING_LABEL
 from dray.model import ConfigSpec, ProjectSpec, SecretSpec, UpdatePolicy
 
@@ -82,9 +82,9 @@ def test_what_is_sent_back_changes_nothing_and_another_spelling_no_task() -> Non
     """The note follows what was sent last."""
     service = stored(sent(task={"Placement": {"Constraints": ["node.role == manager"]}}))
     told = service_spec(service, NAMES)
-    assert changed_service(service, copy.deepcopy(told), NAMES, KNOWN).service == service
+    assert apply_service_changes(service, copy.deepcopy(told), NAMES, KNOWN).service == service
     told["TaskTemplate"]["Placement"]["Constraints"] = ["node.role==manager"]
-    assert changed_service(service, told, NAMES, KNOWN).service == replace(service, labels=())
+    assert apply_service_changes(service, told, NAMES, KNOWN).service == replace(service, labels=())
 
 
 def test_a_note_never_hides_what_holds() -> None:

@@ -12,7 +12,7 @@ import pytest
 from dray.docker_api.core.answers.service_specs import service_spec
 from dray.docker_api.core.names import NO_STACK, ProjectNames, known_names
 from dray.docker_api.core.requests import parse_body
-from dray.docker_api.core.service_requests import changed_service, new_service
+from dray.docker_api.core.service_requests import apply_service_changes, new_service
 from dray.docker_api.core.values import object_id
 from dray.errors import InvalidRequest, NotFound
 from dray.model import (
@@ -53,9 +53,9 @@ def test_a_service_comes_back_as_it_was_told() -> None:
 def test_what_is_not_asked_for_stays() -> None:
     """A change of the image keeps what Docker has no words for."""
     own = replace(WHOLE, dray=ServiceExtensions(priority=5))
-    assert changed_service(own, SPEC, NAMES, KNOWN).service == own
+    assert apply_service_changes(own, SPEC, NAMES, KNOWN).service == own
     spec = asked(lambda spec: spec["TaskTemplate"]["ContainerSpec"].update(Image="nginx:2"))
-    found = changed_service(own, spec, NAMES, KNOWN).service
+    found = apply_service_changes(own, spec, NAMES, KNOWN).service
     assert found.task.container.image.reference == "nginx:2"
     assert replace(found, task=own.task) == own
     image = own.task.container.image
@@ -69,7 +69,7 @@ def test_zeros_are_nothing_said() -> None:
             OomScoreAdj=0, Ulimits=None, Configs=None, CapabilityAdd=[]
         )
     )
-    found = changed_service(WHOLE, spec, NAMES, KNOWN).service
+    found = apply_service_changes(WHOLE, spec, NAMES, KNOWN).service
     container = found.task.container
     assert (container.limits.ulimits, container.configs, container.security.cap_add) == ((), (), ())
 
@@ -206,14 +206,14 @@ def test_a_port_on_two_addresses() -> None:
     told = service_spec(own, NAMES)
     assert [each["PublishedPort"] for each in told["EndpointSpec"]["Ports"]] == [8080]
     told["TaskTemplate"]["ContainerSpec"]["Image"] = "nginx:2"
-    assert changed_service(own, told, NAMES, KNOWN).service.ports == ports
+    assert apply_service_changes(own, told, NAMES, KNOWN).service.ports == ports
     told["EndpointSpec"]["Ports"].append({"TargetPort": 443, "PublishedPort": 8443})
-    found = changed_service(own, told, NAMES, KNOWN).service.ports
+    found = apply_service_changes(own, told, NAMES, KNOWN).service.ports
     assert sorted((each.published, each.host_ip) for each in found) == [
         (8080, "127.0.0.1"),
         (8080, "192.0.2.7"),
         (8443, ""),
     ]
     told["EndpointSpec"]["Ports"] = [{"TargetPort": 80, "PublishedPort": 9090}]
-    found = changed_service(own, told, NAMES, KNOWN).service.ports
+    found = apply_service_changes(own, told, NAMES, KNOWN).service.ports
     assert found == tuple(replace(each, published=9090) for each in ports)

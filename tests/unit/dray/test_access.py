@@ -123,7 +123,7 @@ async def test_who_gets_through(authority, eve):
     scheduler = Identity(IdentityKind.SCHEDULER, "s1")
     shown = authority.certify(key.public_key(), scheduler, NOW_S)
     token = Token.new(authority.key.public_key())
-    own = token.own_authority(NOW_S)
+    own = token.derive_ca(NOW_S)
     trusted = [authority.pem]
 
     def source():

@@ -188,4 +188,4 @@ def test_busybox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_python_modules() -> None:
     """This installation has what the daemons need."""
-    assert not list(checks._lacking_modules(is_manager=True))
+    assert not list(checks._missing_modules(is_manager=True))

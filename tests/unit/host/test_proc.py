@@ -5,8 +5,8 @@ from __future__ import annotations
 from dray.host.core.proc import (
     BoundPort,
     bound_ports,
+    default_interface,
     local_addresses,
-    outward_device,
     program_name,
     routes,
 )
@@ -91,7 +91,7 @@ def test_the_way_to_other_machines() -> None:
     bridge = HostRoute("172.17.0.0/16", "docker0", is_on_link=True)
     second = HostRoute("198.51.100.0/24", "eth1", is_on_link=True)
     default = HostRoute("default", "eth1", is_on_link=False)
-    assert outward_device([bridge, own]) == "eth0"
-    assert outward_device([own, bridge, second]) == ""
-    assert outward_device([own, second, default]) == "eth1"
-    assert outward_device([]) == ""
+    assert default_interface([bridge, own]) == "eth0"
+    assert default_interface([own, bridge, second]) == ""
+    assert default_interface([own, second, default]) == "eth1"
+    assert default_interface([]) == ""

@@ -50,7 +50,7 @@ def test_only_a_forgotten_server_comes_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_known: bool
 ) -> None:
     """Its data are set aside, and both daemons that use them end before."""
-    monkeypatch.setattr(certificate, "_own_addresses", list)
+    monkeypatch.setattr(certificate, "_local_addresses", list)
     asked: list[tuple[str, str]] = []
 
     def is_member(urls: str, _: Tls, name: str) -> bool:
@@ -133,7 +133,7 @@ def test_a_manager_with_old_authorities_comes_back_with_one_use_of_a_token(
 ) -> None:
     """The cluster's id tells that it is the machine's own, not an authority that has ended."""
     entered, daemons = Entered(), Daemons()
-    monkeypatch.setattr(certificate, "_own_addresses", list)
+    monkeypatch.setattr(certificate, "_local_addresses", list)
     monkeypatch.setattr(setup, "join_with_token", entered.enter)
     monkeypatch.setattr(setup, "is_member", lambda *_: is_known)
     lineage = CaBundle(Authority.new(0.0))

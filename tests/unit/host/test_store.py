@@ -87,7 +87,7 @@ def test_the_first_server_makes_a_cluster_and_others_join_it(tmp_path):
 @pytest.fixture
 def layout(tmp_path, monkeypatch):
     """Return the paths of a manager that has the store's authority."""
-    monkeypatch.setattr(certificate, "_own_addresses", lambda: ["10.0.0.7", ADDRESS])
+    monkeypatch.setattr(certificate, "_local_addresses", lambda: ["10.0.0.7", ADDRESS])
     made = Layout(tmp_path)
     write_store_authority(made, CaBundle(Authority.new(NOW_S)))
     return made
@@ -147,7 +147,7 @@ def test_a_certificate_keeps_what_forgotten_authorities_have_said(layout):
 
 def test_an_authority_that_is_half_written_is_made_anew(tmp_path, monkeypatch):
     """`dray init` may be repeated after a power cut between its two files."""
-    monkeypatch.setattr(certificate, "_own_addresses", list)
+    monkeypatch.setattr(certificate, "_local_addresses", list)
     steps, written = SetupSteps(Layout(tmp_path), Daemons(), pytest.fail), []
 
     def write(path, *content):

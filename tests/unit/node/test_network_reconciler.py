@@ -24,7 +24,7 @@ class Machine:
     def configure(self, config):
         """Give the node another configuration."""
         self.config = config
-        self.keeper.reconfigured()
+        self.keeper.mark_reconfigured()
 
     def wanted_by(self, view):
         """Count the look."""

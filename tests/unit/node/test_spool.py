@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.errors import FailedPrecondition
-from dray.node.volumes.spool import MEMORY_BYTES_MAX, spooled
+from dray.node.volumes.spool import MEMORY_BYTES_MAX, spool_chunks
 
 CHUNKS = [os.urandom(MEMORY_BYTES_MAX // 2) for _ in range(6)]
 
@@ -26,7 +26,7 @@ async def upload(sent, *, is_cut=False):
 async def test_an_interrupted_upload_is_not_passed_on(tmp_path):
     """Its error is raised before the first chunk is given out."""
     with pytest.raises(FailedPrecondition, match="cancelled"):
-        async with spooled(upload([], is_cut=True), tmp_path):
+        async with spool_chunks(upload([], is_cut=True), tmp_path):
             pytest.fail("the engine would begin to unpack")
 
 
@@ -37,6 +37,6 @@ async def test_an_upload_is_passed_on_unchanged(tmp_path, monkeypatch, free_byte
         shutil, "disk_usage", lambda _: SimpleNamespace(total=2**41, free=free_bytes)
     )
     sent = []
-    async with spooled(upload(sent), tmp_path) as chunks:
+    async with spool_chunks(upload(sent), tmp_path) as chunks:
         assert len(sent) == count
         assert b"".join([chunk async for chunk in chunks]) == b"".join(CHUNKS)

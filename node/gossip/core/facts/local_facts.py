@@ -63,7 +63,7 @@ class OwnFacts:
             return FactRefused(command.name, reason)
         return self._write(command.name, command.value, self._version + 1, now_s)
 
-    def defend(self, fact: Fact, now_s: float) -> Fact | None:
+    def override_stale_fact(self, fact: Fact, now_s: float) -> Fact | None:
         """Override a received newer version of one of this node's facts with a still newer one."""
         version = fact.version
         if version.life != self._life or version.version >= VERSION_MAX:

@@ -137,7 +137,7 @@ class AntiEntropy:
         if sum(map(len, reply.items)) > PULL_THRESHOLD_BYTES:
             self._out.send(to, PullRequired())
         else:
-            groups = list(pack_items(reply.items, self._out.room_bytes()))
+            groups = list(pack_items(reply.items, self._out.payload_bytes_max()))
         for group in groups[:REPLY_DATAGRAMS_MAX]:
             self._out.send(to, Gossip(), group)
         messages: list[Message] = reply.messages[: REPLY_DATAGRAMS_MAX - len(groups)]

@@ -46,7 +46,7 @@ class EchoMonitor:
         self._answered = 0  # beats in a row, before those that were missed
         self._missed = 0
 
-    def beat(self, neighbour: Member | None) -> NodeId | None:
+    def send_next_echo(self, neighbour: Member | None) -> NodeId | None:
         """Send the next echo request; return the neighbour if it has just fallen silent."""
         if neighbour is None:
             self._watched = None

@@ -197,7 +197,7 @@ class Prober:
             return  # all are silent: it is rather this node that is cut off
         if not probe.nacks:  # one nack proves that this node can send and receive
             self._awareness.add(probe.asked)
-        self._suspicions.accuse(member, probe.reach, now_s)
+        self._suspicions.start_suspicion(member, probe.reach, now_s)
 
     def _watch_indirect_only(self, member: Member, missed: int, now_s: float) -> None:
         """Probe a member that only others reach in each period, if this node is its witness."""

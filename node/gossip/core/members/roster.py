@@ -86,7 +86,7 @@ class Roster:
         a digest. On the ring each node that receives news sends it to the next ones, so none is
         missed. At least one of `count` is random, so that news soon reaches the far side.
         """
-        chosen = list(islice(self.living_from(me), max(0, min(RING_RECIPIENTS, count - 1))))
+        chosen = list(islice(self.alive_from(me), max(0, min(RING_RECIPIENTS, count - 1))))
         chosen_ids = {member.node_id for member in chosen}
         chosen += [member for member in self.sample(count) if member.node_id not in chosen_ids]
         return chosen[:count]
@@ -105,7 +105,7 @@ class Roster:
             if member_id != node_id:
                 yield member_id
 
-    def living_from(self, node_id: NodeId) -> Iterator[Member]:
+    def alive_from(self, node_id: NodeId) -> Iterator[Member]:
         """Yield those of `present_from` that are alive."""
         for member_id in self.present_from(node_id):
             member = self._store.member(member_id)

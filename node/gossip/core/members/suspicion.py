@@ -154,7 +154,7 @@ class Suspicions:
 
     def witnesses(self, node_id: NodeId) -> tuple[list[Member], bool]:
         """Return the other witnesses of a member, and whether this node is one."""
-        chosen = list(islice(self._roster.living_from(node_id), self._parameters.witnesses))
+        chosen = list(islice(self._roster.alive_from(node_id), self._parameters.witnesses))
         if len(chosen) < self._parameters.witnesses:
             return chosen, True
         last = chosen[-1].node_id
@@ -218,7 +218,7 @@ class Suspicions:
 
     # ---- suspicions
 
-    def accuse(self, member: Member, reach: ReachKind | None, now_s: float) -> None:
+    def start_suspicion(self, member: Member, reach: ReachKind | None, now_s: float) -> None:
         """Suspect a member after this node's own probe of it failed in every way."""
         suspicion = self._suspicions.get(member.node_id)
         result = reach
@@ -377,14 +377,14 @@ class Suspicions:
         if member.state is MemberState.STALLED:
             self.note(member, reach, now_s)
             if reach is ReachKind.ANSWERED:
-                self.heard_stalled(member, now_s)
+                self.record_stalled_contact(member, now_s)
         elif self._me in suspicion.accusers:
             self.note(member, reach, now_s)
             self._join_accusers(suspicion, member, reach, now_s)
 
     # ---- stalled members
 
-    def heard_stalled(self, member: Member, now_s: float) -> None:
+    def record_stalled_contact(self, member: Member, now_s: float) -> None:
         """Note that a stalled member has sent something; tell the other witnesses now and then."""
         suspicion = self._suspicions.get(member.node_id)
         if suspicion is None or member.state is not MemberState.STALLED:

@@ -23,7 +23,13 @@ from dray.model import (
     PublishMode,
     ServiceFacts,
 )
-from dray.node.core.usable_endpoints import Standing, has_ready, select, standing, weighted
+from dray.node.core.usable_endpoints import (
+    EndpointStatus,
+    classify_endpoint,
+    has_ready,
+    repeat_by_weight,
+    select,
+)
 from dray.node.network.core.table.ruleset import (
     AFFINITY_BUCKETS,
     BACKENDS_MAX,
@@ -100,7 +106,7 @@ def service_table(
         places: Addresses by place, as the call before returned them.
     """
     used = select(views).used
-    usable = [view.endpoint.address for view in weighted(used) if view.endpoint.address]
+    usable = [view.endpoint.address for view in repeat_by_weight(used) if view.endpoint.address]
     shares = {view.endpoint.address: view.endpoint.share for view in used}
     if all(share is None for share in shares.values()):
         usable = list(dict.fromkeys(usable))  # on the stack of one machine they have one address
@@ -194,11 +200,11 @@ def flow_addresses(views: Iterable[EndpointView], layout: Layout) -> frozenset[s
     have the same address.
     """
     views = tuple(views)
-    ended_from = Standing.LOST if has_ready(views) else Standing.GONE
+    ended_from = EndpointStatus.LOST if has_ready(views) else EndpointStatus.GONE
     return frozenset(
         view.endpoint.address
         for view in views
-        if view.endpoint.address and standing(view)[0] < ended_from
+        if view.endpoint.address and classify_endpoint(view)[0] < ended_from
         if layout.holds(view.endpoint.address)
     )
 

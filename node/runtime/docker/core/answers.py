@@ -83,7 +83,7 @@ def container_from_inspect(data: Answer) -> Container:
         # It is being removed and has never run: its exit code of 0 means nothing.
         doing = ContainerState.CREATED
     is_alive = doing in (ContainerState.RUNNING, ContainerState.PAUSED)
-    health, why = _parse_health(state.get("Health") or {})
+    health, reason = _parse_health(state.get("Health") or {})
     labels = data["Config"].get("Labels") or {}
     return Container(
         container_id=data["Id"],
@@ -99,7 +99,7 @@ def container_from_inspect(data: Answer) -> Container:
         finished_unix_s=_parse_unix_s(state.get("FinishedAt", "")),
         image_digest=data.get("Image", ""),
         ipv4_address=_parse_address(data),
-        check_failure=why,
+        check_failure=reason,
         volumes=_parse_volumes(data),
         has_task_volumes=LABEL_TASK_VOLUMES in labels,
     )

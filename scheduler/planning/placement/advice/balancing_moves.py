@@ -38,33 +38,35 @@ TARGET_BATCH_SIZES: Final = (1, 8, 64)
 
 
 def plan_balancing_moves(
-    cluster: ClusterView, budget_moves: int, stays: AbstractSet[ServiceKey]
+    cluster: ClusterView, budget_moves: int, unmovable: AbstractSet[ServiceKey]
 ) -> tuple[tuple[Move, ...], tuple[float, float]]:
     """Return the moves, and the highest load of a node before and after them.
 
     Args:
         cluster: The cluster; not changed.
         budget_moves: Limit of the number of moves.
-        stays: Services that are not moved.
+        unmovable: Services that are not moved.
     """
-    balancer = _Balancer(cluster, stays)
+    balancer = _Balancer(cluster, unmovable)
     before = float(balancer.loads().max(initial=0.0))
     moves: list[Move] = []
-    while len(moves) < budget_moves and (move := balancer.apart() or balancer.lighter()):
+    while len(moves) < budget_moves and (
+        move := balancer.move_for_spread() or balancer.move_for_load()
+    ):
         moves.append(move)
     return tuple(moves), (before, float(balancer.loads().max(initial=0.0)))
 
 
 class _Balancer:
-    """The nodes' state while moves are chosen. `apart` and `lighter` each make at most one."""
+    """The nodes' state while moves are chosen, one at a time."""
 
-    def __init__(self, view: ClusterView, stays: AbstractSet[ServiceKey]) -> None:
+    def __init__(self, view: ClusterView, unmovable: AbstractSet[ServiceKey]) -> None:
         self._view = view
         self._room = PlacementState(view)
-        self._movable = [_movable_tasks(node, stays) for node in view.nodes]
+        self._movable = [_movable_tasks(node, unmovable) for node in view.nodes]
         self._capacity = view.capacity[:, :2].astype(np.float64)
         self._capacity[~view.accepts_new] = np.inf  # neither a source nor a target
-        self._used = np.array([_used(node) for node in view.nodes]).reshape(-1, 2)
+        self._used = np.array([_counted_resources(node) for node in view.nodes]).reshape(-1, 2)
         self._gain_min = BENEFIT_RATIO_MIN * float(self.loads().sum()) / max(view.tasks, 1)
         self._is_done = np.array([not movable for movable in self._movable], dtype=np.bool_)
         self._crowded = sorted(self._crowded_services(), reverse=True)
@@ -77,7 +79,7 @@ class _Balancer:
         )
         return loads
 
-    def apart(self) -> Move | None:
+    def move_for_spread(self) -> Move | None:
         """Move a replica off a node with more than its share of them."""
         while self._crowded:
             service = self._crowded[-1]
@@ -94,7 +96,7 @@ class _Balancer:
             self._crowded.pop()
         return None
 
-    def lighter(self) -> Move | None:
+    def move_for_load(self) -> Move | None:
         """Move a task off the fullest node that has one for which that is worth it."""
         while not self._is_done.all():
             loads = self.loads()
@@ -189,7 +191,9 @@ class _Balancer:
         return counts
 
 
-def _movable_tasks(node: PlacementNode, stays: AbstractSet[ServiceKey]) -> dict[ServiceKey, int]:
+def _movable_tasks(
+    node: PlacementNode, unmovable: AbstractSet[ServiceKey]
+) -> dict[ServiceKey, int]:
     """Return the number of movable tasks of each service; none if the node takes no new ones.
 
     Tasks with GPUs stay, since their devices may be unknown. So do those of a service of which the
@@ -201,13 +205,13 @@ def _movable_tasks(node: PlacementNode, stays: AbstractSet[ServiceKey]) -> dict[
     return {
         share.service: share.count
         for share in node.running
-        if is_movable(share, stays)
+        if is_movable(share, unmovable)
         and share.reservations.gpu is None
         and shares[share.service] == 1
     }
 
 
-def _used(node: PlacementNode) -> tuple[int, int]:
+def _counted_resources(node: PlacementNode) -> tuple[int, int]:
     """Return the CPU and memory that a node's tasks count toward its load."""
     used = [(share.count, share.reservations.counted) for share in node.running]
     return (

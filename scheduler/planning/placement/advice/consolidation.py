@@ -59,18 +59,22 @@ _NO_MOVES: Final = _Consolidation(frozenset(), (), 0.0)
 
 
 def plan_consolidation(
-    cluster: ClusterView, budget_moves: int, stays: AbstractSet[ServiceKey]
+    cluster: ClusterView, budget_moves: int, unmovable: AbstractSet[ServiceKey]
 ) -> tuple[tuple[Move, ...], tuple[NodeId, ...], tuple[float, float]]:
     """Return the moves, the nodes that they empty, and the highest load before and after them.
 
     Args:
         cluster: The cluster; not changed.
         budget_moves: Limit of the number of moves.
-        stays: Services that are not moved.
+        unmovable: Services that are not moved.
     """
     prices = cluster.attributes.prices(cluster.rules.price_label)
     tasks = np.array([_count_tasks_to_move(node) for node in cluster.nodes], dtype=np.int64)
-    rows = [row for row in _worth_closing(prices, tasks) if _can_close(cluster.nodes[row], stays)]
+    rows = [
+        row
+        for row in _rows_worth_emptying(prices, tasks)
+        if _can_close(cluster.nodes[row], unmovable)
+    ]
     loads = node_loads(cluster, cluster.free)
     orders: list[Callable[[int], tuple[float, float]]] = [
         lambda row: (float(tasks[row]), float(loads[row])),
@@ -100,7 +104,7 @@ def _count_tasks_to_move(node: PlacementNode) -> int:
     return sum(share.count for share in _shares_to_move(node))
 
 
-def _worth_closing(prices: NDArray[np.float64], tasks: NDArray[np.int64]) -> list[int]:
+def _rows_worth_emptying(prices: NDArray[np.float64], tasks: NDArray[np.int64]) -> list[int]:
     """Return the rows in use whose price is worth the disruption of their tasks."""
     in_use = tasks > 0
     savings = prices / max(float(prices[in_use].sum()), 1e-9)
@@ -108,9 +112,9 @@ def _worth_closing(prices: NDArray[np.float64], tasks: NDArray[np.int64]) -> lis
     return np.flatnonzero(in_use & (savings >= BENEFIT_RATIO_MIN * disruption)).tolist()
 
 
-def _can_close(node: PlacementNode, stays: AbstractSet[ServiceKey]) -> bool:
+def _can_close(node: PlacementNode, unmovable: AbstractSet[ServiceKey]) -> bool:
     may_go = node.accepts_new and not node.is_manager
-    return may_go and all(is_movable(share, stays) for share in _shares_to_move(node))
+    return may_go and all(is_movable(share, unmovable) for share in _shares_to_move(node))
 
 
 class _Search:

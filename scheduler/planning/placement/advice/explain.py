@@ -41,28 +41,28 @@ _RESERVATIONS: Final = "deploy.resources.reservations"
 
 
 def explain(
-    room: PlacementState, group: TaskGroup, masks: list[Mask], slots: tuple[SlotKey, ...]
+    placement_state: PlacementState, group: TaskGroup, masks: list[Mask], slots: tuple[SlotKey, ...]
 ) -> Unplaced:
     """Return why these slots cannot be placed.
 
     Args:
-        room: The cluster as it is at the group's turn.
+        placement_state: The cluster as it is at the group's turn.
         group: The group.
         masks: Every condition; no node meets all of them.
         slots: The slots without a node.
     """
-    nodes = room.view.nodes
+    nodes = placement_state.view.nodes
     reasons, counts = first_reasons(masks, len(nodes))
     if not nodes:
         return Unplaced(slots, (), None, "the cluster has no nodes: add one with dray node run")
     summary = ", ".join(f"{count.reason.value} ({count.nodes})" for count in counts)
     of_nodes = "the only node" if len(nodes) == 1 else f"all {len(nodes)} nodes"
-    nearest = _nearest_node(room, room.ask(group), masks, reasons)
-    change = _suggest_change(room, group, masks, nearest, len(slots))
+    nearest = _nearest_node(placement_state, placement_state.ask(group), masks, reasons)
+    change = _suggest_change(placement_state, group, masks, nearest, len(slots))
     advice = (
         f"{group.service.service} was refused by {of_nodes}: {summary}. {nearest.name} {change}"
     )
-    if room.ask(group).gpu is not None and not room.view.gpu_free.size:
+    if placement_state.ask(group).gpu is not None and not placement_state.view.gpu_free.size:
         none = "the only node has none" if len(nodes) == 1 else f"none of the {len(nodes)} nodes"
         has_one = "" if len(nodes) == 1 else " has one"
         advice = f"{group.service.service} needs a GPU, and {none}{has_one}"
@@ -70,40 +70,40 @@ def explain(
 
 
 def _nearest_node(
-    room: PlacementState, ask: TaskRequest, masks: list[Mask], reasons: NDArray[np.int64]
+    placement_state: PlacementState, ask: TaskRequest, masks: list[Mask], reasons: NDArray[np.int64]
 ) -> NearestNode:
     """Return the node that fails the fewest conditions, then has the smallest shortage."""
-    n_nodes = len(room.view.nodes)
+    n_nodes = len(placement_state.view.nodes)
     failed = np.zeros(n_nodes, dtype=np.int64)
     for reason, mask in masks:
         if reason not in RESOURCE_REASONS and reason is not RefusalReason.GANG:
             failed += ~mask
-    lacking = _relative_shortage(room, ask)
+    lacking = _relative_shortage(placement_state, ask)
     row = int(np.lexsort((lacking, failed))[0])
-    shortages = _shortages(room, ask, row)
+    shortages = _shortages(placement_state, ask, row)
     first = list(RefusalReason)[int(reasons[row])] if failed[row] else None
-    node = room.view.nodes[row]
+    node = placement_state.view.nodes[row]
     return NearestNode(node.node_id, node.name, first, shortages)
 
 
-def _relative_shortage(room: PlacementState, ask: TaskRequest) -> NDArray[np.float64]:
+def _relative_shortage(placement_state: PlacementState, ask: TaskRequest) -> NDArray[np.float64]:
     """Return the shortage of each node, summed over resources as parts of the request."""
-    free = room.board.free
+    free = placement_state.board.free
     lacking = np.zeros(len(free))
     for column in ask.columns:
         amount = float(ask.amounts[column])
         lacking += np.maximum(1 - np.maximum(free[:, column].astype(np.float64), 0) / amount, 0)
     if ask.gpu is not None:
         asked = ask.gpu.count * ask.gpu.millis_per_gpu
-        usable = _usable_millis(room, ask)
+        usable = _usable_millis(placement_state, ask)
         lacking += np.maximum(1 - usable / asked, 0)
     return lacking
 
 
-def _usable_millis(room: PlacementState, ask: TaskRequest) -> NDArray[np.int64]:
+def _usable_millis(placement_state: PlacementState, ask: TaskRequest) -> NDArray[np.int64]:
     """Return the most that each node's GPUs offer of the request: int64[n_nodes]."""
     assert ask.gpu is not None
-    devices = np.maximum(room.board.usable_devices(ask, slice(None)), 0)
+    devices = np.maximum(placement_state.board.usable_devices(ask, slice(None)), 0)
     if ask.gpu.millis_per_gpu == GPU_MILLIS_WHOLE:
         whole: NDArray[np.int64] = (devices == GPU_MILLIS_WHOLE).sum(axis=1) * GPU_MILLIS_WHOLE
         return whole
@@ -111,9 +111,9 @@ def _usable_millis(room: PlacementState, ask: TaskRequest) -> NDArray[np.int64]:
     return most
 
 
-def _shortages(room: PlacementState, ask: TaskRequest, row: int) -> tuple[Shortage, ...]:
-    view = room.view
-    free = room.board.free[row]
+def _shortages(placement_state: PlacementState, ask: TaskRequest, row: int) -> tuple[Shortage, ...]:
+    view = placement_state.view
+    free = placement_state.board.free[row]
     shortages = [
         Shortage(
             resource_reason(column),
@@ -132,32 +132,45 @@ def _shortages(room: PlacementState, ask: TaskRequest, row: int) -> tuple[Shorta
     ]
     if ask.gpu is not None:
         asked = ask.gpu.count * ask.gpu.millis_per_gpu
-        usable = int(_usable_millis(room, ask)[row])
+        usable = int(_usable_millis(placement_state, ask)[row])
         if usable < asked:
             shortages.append(Shortage(RefusalReason.GPU, asked, usable))
     return tuple(shortages)
 
 
 def _suggest_change(
-    room: PlacementState, group: TaskGroup, masks: list[Mask], nearest: NearestNode, waiting: int
+    placement_state: PlacementState,
+    group: TaskGroup,
+    masks: list[Mask],
+    nearest: NearestNode,
+    waiting: int,
 ) -> str:
     """Return what prevents the nearest node from taking the tasks, and what would change that."""
-    node = room.view.nodes[room.view.rows[nearest.node_id]]
+    node = placement_state.view.nodes[placement_state.view.rows[nearest.node_id]]
     if nearest.reason is None and nearest.shortages:
         lacks = " and ".join(_format_shortage(shortage) for shortage in nearest.shortages)
-        return f"comes closest: it has {lacks}; {_reduction(room, group, masks, nearest, waiting)}"
+        reduction = _reduction(placement_state, group, masks, nearest, waiting)
+        return f"comes closest: it has {lacks}; {reduction}"
     if nearest.reason is None:
         return "would fit, but the project is placed whole or not at all (x-dray.gang)"
     if nearest.reason is RefusalReason.REPLICAS_PER_NODE:
-        have = room.replicas[group.service].get(room.view.rows[node.node_id], 0)
-        most, fits = suggest_replicas_per_node(room, group, masks, waiting)
+        have = placement_state.replicas[group.service].get(
+            placement_state.view.rows[node.node_id], 0
+        )
+        most, fits = suggest_replicas_per_node(placement_state, group, masks, waiting)
         line = f"deploy.placement.max_replicas_per_node: {most}"
         return f"comes closest: it runs {have}; {line} would fit{_format_fit_count(fits, waiting)}"
-    return f"comes closest: {_describe_failed_condition(room, group, node, nearest.reason)}"
+    return (
+        f"comes closest: {_describe_failed_condition(placement_state, group, node, nearest.reason)}"
+    )
 
 
 def _reduction(
-    room: PlacementState, group: TaskGroup, masks: list[Mask], nearest: NearestNode, waiting: int
+    placement_state: PlacementState,
+    group: TaskGroup,
+    masks: list[Mask],
+    nearest: NearestNode,
+    waiting: int,
 ) -> str:
     """Return the lines of the file with which the waiting tasks, or some of them, would fit."""
     if not all(lack.free for lack in nearest.shortages):
@@ -166,7 +179,7 @@ def _reduction(
         lines = " and ".join(_format_reservation(lack, lack.free) for lack in nearest.shortages)
         return f"{lines} would fit{_format_fit_count(1, waiting)}"
     [shortage] = nearest.shortages
-    reduced = reduce_reservation(room, group, masks, shortage, waiting)
+    reduced = reduce_reservation(placement_state, group, masks, shortage, waiting)
     if not reduced.amount:
         return f"{_NEEDS_LARGER_NODE} would fit"
     line = _format_reservation(shortage, reduced.amount)
@@ -225,12 +238,12 @@ def _format_size(size_bytes: int) -> str:
 
 
 def _describe_failed_condition(
-    room: PlacementState, group: TaskGroup, node: PlacementNode, reason: RefusalReason
+    placement_state: PlacementState, group: TaskGroup, node: PlacementNode, reason: RefusalReason
 ) -> str:
     """Return the condition that the node fails, and what would change it."""
     match reason:
         case RefusalReason.CONSTRAINT:
-            return _explain_node_mismatch(room, group, node)
+            return _explain_node_mismatch(placement_state, group, node)
         case RefusalReason.TAINT:
             taints = ", ".join(f"{t.key}={t.value}" if t.value else t.key for t in node.taints)
             return f"it is tainted; x-dray.tolerations: [{taints}] would tolerate it"
@@ -257,7 +270,7 @@ def _describe_failed_condition(
         case RefusalReason.AFFINITY:
             return "x-dray.affinity, x-dray.anti_affinity or network_mode excludes it"
         case RefusalReason.PORT:
-            ports = ", ".join(str(use.first) for use in room.ask(group).ports)
+            ports = ", ".join(str(use.first) for use in placement_state.ask(group).ports)
             return (
                 f"one of its host ports is taken (ports in mode: host: {ports}); mode: ingress "
                 "shares ports"
@@ -293,12 +306,14 @@ def _why_excluded(group: TaskGroup) -> str:
     return "it has a stale copy of the volume; see `dray volume ls` and `dray volume recover`"
 
 
-def _explain_node_mismatch(room: PlacementState, group: TaskGroup, node: PlacementNode) -> str:
+def _explain_node_mismatch(
+    placement_state: PlacementState, group: TaskGroup, node: PlacementNode
+) -> str:
     """Return the constraints that the node fails, the existing values, and what would help."""
     reasons = []
-    row = room.view.rows[node.node_id]
+    row = placement_state.view.rows[node.node_id]
     for constraint in group.spec.placement.constraints:
-        column = room.view.attributes.codes(constraint.key)
+        column = placement_state.view.attributes.codes(constraint.key)
         sign = "==" if constraint.op is ConstraintOp.EQUAL else "!="
         text = f"{constraint.key} {sign} {constraint.value}"
         if column is None:

@@ -52,7 +52,7 @@ def plan_moves(
     cluster: ClusterView,
     budget_moves: int,
     goal: MoveGoal = MoveGoal.COMPACT,
-    stays: AbstractSet[ServiceKey] = frozenset(),
+    unmovable: AbstractSet[ServiceKey] = frozenset(),
 ) -> MovePlan:
     """Return the moves that achieve most of the goal and are worth their disruption.
 
@@ -63,13 +63,13 @@ def plan_moves(
         cluster: The cluster; not changed.
         budget_moves: Limit of the number of moves, >= 0.
         goal: The goal.
-        stays: Further services that are not moved.
+        unmovable: Further services that are not moved.
     """
     cluster = replace(
         cluster, lineage=ViewCache(), position=0, drift=0
     )  # leaves the caller's cache untouched
     if goal is MoveGoal.REBALANCE:
-        moves, loads = plan_balancing_moves(cluster, budget_moves, stays)
+        moves, loads = plan_balancing_moves(cluster, budget_moves, unmovable)
         return MovePlan(moves, (), *loads)
-    moves, emptied, loads = plan_consolidation(cluster, budget_moves, stays)
+    moves, emptied, loads = plan_consolidation(cluster, budget_moves, unmovable)
     return MovePlan(moves, emptied, *loads)

@@ -67,24 +67,28 @@ class ReducedReservation:
 
 
 def reduce_reservation(
-    room: PlacementState, group: TaskGroup, masks: list[Mask], shortage: Shortage, waiting: int
+    placement_state: PlacementState,
+    group: TaskGroup,
+    masks: list[Mask],
+    shortage: Shortage,
+    waiting: int,
 ) -> ReducedReservation:
     """Return the largest amount with which all pending tasks fit, or else at least one.
 
     Args:
-        room: The cluster at the group's turn.
+        placement_state: The cluster at the group's turn.
         group: The group.
         masks: Every condition of one of its tasks.
         shortage: The only shortage of the nearest node, which has some of the resource.
         waiting: Tasks of the group that find no room.
     """
-    ask = room.ask(group)
-    near = evaluate_affinities(room, group, ask)
+    ask = placement_state.ask(group)
+    near = evaluate_affinities(placement_state, group, ask)
     if near is not None and (near.caps or near.needs_seed):
         return ReducedReservation(
             shortage.free, 1
         )  # where one goes decides where the others may go
-    counts = _FitCounter(room, group, ask, masks, shortage, waiting)
+    counts = _FitCounter(placement_state, group, ask, masks, shortage, waiting)
     amount = _largest_sufficient_amount(lambda less: counts.fits(less) == waiting, shortage)
     if amount:
         return ReducedReservation(amount, waiting, counts.others)
@@ -111,29 +115,31 @@ class _FitCounter:
 
     def __init__(
         self,
-        room: PlacementState,
+        placement_state: PlacementState,
         group: TaskGroup,
         ask: TaskRequest,
         masks: list[Mask],
         shortage: Shortage,
         waiting: int,
     ) -> None:
-        replaceable, returned = _replaceable_tasks(room, group, ask)
+        replaceable, returned = _replaceable_tasks(placement_state, group, ask)
         is_open = np.logical_and.reduce(
             [mask for reason, mask in masks if reason not in _IGNORED_FOR_RESERVATION]
         )
         rows = np.flatnonzero(is_open | (replaceable > 0))
         self._waiting = waiting
         self.others = int(replaceable.sum())
-        free = room.board.free[rows]
+        free = placement_state.board.free[rows]
         free = np.where(free == UNLIMITED, UNLIMITED, np.maximum(free + returned[rows], 0))
-        most = _fit_by_other_resources(room, ask, rows, free, shortage, replaceable[rows])
+        most = _fit_by_other_resources(
+            placement_state, ask, rows, free, shortage, replaceable[rows]
+        )
         if per_node_max := ask.spec.placement.replicas_per_node_max:
-            have = _replicas_per_node(room, group)[rows] - replaceable[rows]
+            have = _replicas_per_node(placement_state, group)[rows] - replaceable[rows]
             most = np.minimum(most, np.maximum(per_node_max - have, 0))
         most = np.minimum(most, waiting + self.others)
         self._fit_max = np.where(is_open[rows], most, np.minimum(most, replaceable[rows]))
-        self._fit_by_amount = _fit_by_amount(room, ask, rows, free, shortage)
+        self._fit_by_amount = _fit_by_amount(placement_state, ask, rows, free, shortage)
 
     def fits(self, amount: int) -> int:
         """Return the number of pending tasks that fit if each task reserves this amount."""
@@ -142,33 +148,35 @@ class _FitCounter:
 
 
 def suggest_replicas_per_node(
-    room: PlacementState, group: TaskGroup, masks: list[Mask], waiting: int
+    placement_state: PlacementState, group: TaskGroup, masks: list[Mask], waiting: int
 ) -> tuple[int, int]:
     """Return a higher `max_replicas_per_node`, and the number of waiting tasks that would fit.
 
     It is the lowest with which all waiting tasks find room; if there is none, one more than now.
 
     Args:
-        room: The cluster at the group's turn.
+        placement_state: The cluster at the group's turn.
         group: The group; its `max_replicas_per_node` is what the nearest node fails.
         masks: Every condition of one of its tasks.
         waiting: Tasks of the group that find no room.
     """
-    ask = room.ask(group)
+    ask = placement_state.ask(group)
     current_limit = ask.spec.placement.replicas_per_node_max
     is_open = np.logical_and.reduce(
         [mask for reason, mask in masks if reason not in _IGNORED_FOR_REPLICA_LIMIT]
     )
     rows = np.flatnonzero(is_open)
-    free = np.maximum(room.board.free[rows], 0)
+    free = np.maximum(placement_state.board.free[rows], 0)
     none = np.zeros(len(rows), dtype=np.int64)
-    most = np.minimum(_fit_by_other_resources(room, ask, rows, free, None, none), waiting)
-    have = _replicas_per_node(room, group)[rows]
+    most = np.minimum(
+        _fit_by_other_resources(placement_state, ask, rows, free, None, none), waiting
+    )
+    have = _replicas_per_node(placement_state, group)[rows]
 
     def fits(per_node_max: int) -> int:
         return min(int(np.clip(per_node_max - have, 0, most).sum()), waiting)
 
-    near = evaluate_affinities(room, group, ask)
+    near = evaluate_affinities(placement_state, group, ask)
     if near is not None and (near.caps or near.needs_seed):
         return current_limit + 1, 1  # where one goes decides where the others may go
     enough = (
@@ -180,16 +188,16 @@ def suggest_replicas_per_node(
     return new_limit, max(1, fits(new_limit))
 
 
-def _replicas_per_node(room: PlacementState, group: TaskGroup) -> NDArray[np.int64]:
+def _replicas_per_node(placement_state: PlacementState, group: TaskGroup) -> NDArray[np.int64]:
     """Return the number of the service's tasks on each node: int64[n_nodes]."""
-    have = np.zeros(len(room.view.nodes), dtype=np.int64)
-    for row, count in room.replicas[group.service].items():
+    have = np.zeros(len(placement_state.view.nodes), dtype=np.int64)
+    for row, count in placement_state.replicas[group.service].items():
         have[row] = count
     return have
 
 
 def _fit_by_other_resources(
-    room: PlacementState,
+    placement_state: PlacementState,
     ask: TaskRequest,
     rows: NDArray[np.intp],
     free: NDArray[np.int64],
@@ -199,7 +207,7 @@ def _fit_by_other_resources(
     """Return the number of tasks that each row holds by all other resources: int64[n_rows].
 
     Args:
-        room: The cluster.
+        placement_state: The cluster.
         ask: The requests of each task.
         rows: The nodes.
         free: int64[n_rows, n_resources], the free amounts without the `own` tasks.
@@ -208,19 +216,19 @@ def _fit_by_other_resources(
     """
     most = np.full(len(rows), UNLIMITED, dtype=np.int64)
     for column in ask.columns:
-        if shortage is None or not _is_shortage_column(room, column, shortage):
+        if shortage is None or not _is_shortage_column(placement_state, column, shortage):
             most = np.minimum(most, free[:, column] // ask.amounts[column])
     if ask.ports:
-        ports = port_capacity(room, ask)[rows]
+        ports = port_capacity(placement_state, ask)[rows]
         most = np.minimum(most, np.where(ports < UNLIMITED - own, ports + own, ports))
     if ask.gpu is not None and (shortage is None or shortage.reason is not RefusalReason.GPU):
         millis = ask.gpu.count * ask.gpu.millis_per_gpu
-        most = np.minimum(most, _fit_by_gpus(room, ask, rows)(millis))
+        most = np.minimum(most, _fit_by_gpus(placement_state, ask, rows)(millis))
     return most
 
 
 def _replaceable_tasks(
-    room: PlacementState, group: TaskGroup, ask: TaskRequest
+    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Return the service's tasks on each node that can be counted as waiting, and their amounts.
 
@@ -228,26 +236,30 @@ def _replaceable_tasks(
     starts before the old one ends, since their room does not help then; all are left out if the
     service has GPUs. Tasks placed in this round always count.
     """
-    counts = np.zeros(len(room.view.nodes), dtype=np.int64)
-    returned = np.zeros((len(counts), len(room.view.resources)), dtype=np.int64)
+    counts = np.zeros(len(placement_state.view.nodes), dtype=np.int64)
+    returned = np.zeros((len(counts), len(placement_state.view.resources)), dtype=np.int64)
     if group.spec.task.reservations.gpu is not None:
         return counts, returned
     stays = group.spec.update.order is UpdateOrder.START_FIRST
-    for row, count in room.replicas[group.service].items():
+    for row, count in placement_state.replicas[group.service].items():
         run = [
-            running for running in room.view.nodes[row].running if running.service == group.service
+            running
+            for running in placement_state.view.nodes[row].running
+            if running.service == group.service
         ]
         placed = max(count - sum(share.count for share in run), 0)
         counts[row], returned[row] = placed, placed * ask.amounts
         for share in () if stays else run:
             left = share.count - share.ending
             counts[row] += left
-            returned[row] += left * reservation_row(share.reservations, room.view.resources)
+            returned[row] += left * reservation_row(
+                share.reservations, placement_state.view.resources
+            )
     return counts, returned
 
 
 def _fit_by_amount(
-    room: PlacementState,
+    placement_state: PlacementState,
     ask: TaskRequest,
     rows: NDArray[np.intp],
     free: NDArray[np.int64],
@@ -255,24 +267,26 @@ def _fit_by_amount(
 ) -> Callable[[int], NDArray[np.int64]]:
     """Return a function from an amount to the number of tasks that each row holds with it."""
     if shortage.reason is RefusalReason.GPU:
-        return _fit_by_gpus(room, ask, rows)
-    [column] = (index for index in ask.columns if _is_shortage_column(room, index, shortage))
+        return _fit_by_gpus(placement_state, ask, rows)
+    [column] = (
+        index for index in ask.columns if _is_shortage_column(placement_state, index, shortage)
+    )
     return lambda amount: np.asarray(free[:, column] // amount, dtype=np.int64)
 
 
 def _fit_by_gpus(
-    room: PlacementState, ask: TaskRequest, rows: NDArray[np.intp]
+    placement_state: PlacementState, ask: TaskRequest, rows: NDArray[np.intp]
 ) -> Callable[[int], NDArray[np.int64]]:
     """Return a function from thousandths of GPUs to the number of tasks that each row holds."""
     assert ask.gpu is not None
-    devices = np.maximum(room.board.usable_devices(ask, rows), 0)
+    devices = np.maximum(placement_state.board.usable_devices(ask, rows), 0)
     if ask.gpu.millis_per_gpu < GPU_MILLIS_WHOLE:  # of one device
         return lambda amount: np.asarray((devices // amount).sum(axis=1), dtype=np.int64)
     whole = (devices == GPU_MILLIS_WHOLE).sum(axis=1) * GPU_MILLIS_WHOLE
     return lambda amount: np.asarray(whole // amount, dtype=np.int64)
 
 
-def _is_shortage_column(room: PlacementState, column: int, shortage: Shortage) -> bool:
+def _is_shortage_column(placement_state: PlacementState, column: int, shortage: Shortage) -> bool:
     """Return whether a column is the resource of a shortage."""
-    kind = room.view.resources[column] if column >= len(RESOURCES) else ""
+    kind = placement_state.view.resources[column] if column >= len(RESOURCES) else ""
     return (resource_reason(column), kind) == (shortage.reason, shortage.kind)

@@ -186,7 +186,9 @@ def update_view(
     lineage, position = ViewCache(), 0
     drift = view.drift + change.turnover
     if change.same_attributes:
-        lineage, position = view.lineage.grown(view.position, change.rows, drift, view.tasks)
+        lineage, position = view.lineage.record_update(
+            view.position, change.rows, drift, view.tasks
+        )
     accepts_new = view.accepts_new.copy()
     accepts_new[change.rows] = [change.nodes[row].accepts_new for row in change.rows]
     recomputed = [change.nodes[row] for row in change.anew]

@@ -55,7 +55,7 @@ class ViewCache:
         self.asks: OrderedDict[Hashable, Any] = OrderedDict()
         self._columns: OrderedDict[Hashable, CachedColumns] = OrderedDict()
 
-    def grown(
+    def record_update(
         self, position: int, rows: NDArray[np.intp], drift: int, tasks: int
     ) -> tuple[ViewCache, int]:
         """Record an update to the view at `position`; return the next view's cache and position.

@@ -58,15 +58,15 @@ class AffinityEffect:
 
 
 def evaluate_affinities(
-    room: PlacementState, group: TaskGroup, ask: TaskRequest
+    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest
 ) -> AffinityEffect | None:
     """Return the effect of affinities on a group; None: there are none."""
-    if not ask.rules and not room.repellers:
+    if not ask.rules and not placement_state.repellers:
         return None
-    evaluator = _AffinityEvaluator(room, group)
+    evaluator = _AffinityEvaluator(placement_state, group)
     for rule in ask.rules:
         evaluator.apply(rule)
-    for service, spec in room.repellers.items():
+    for service, spec in placement_state.repellers.items():
         if service != group.service:
             evaluator.keep_away(service, spec)
     return AffinityEffect(
@@ -78,19 +78,19 @@ def evaluate_affinities(
     )
 
 
-def topology_domains(room: PlacementState, topology: str) -> NDArray[np.intp]:
+def topology_domains(placement_state: PlacementState, topology: str) -> NDArray[np.intp]:
     """Return the domain of each node, intp[n_nodes]; -1: it has none.
 
     Args:
-        room: The cluster.
+        placement_state: The cluster.
         topology: A label, or an attribute such as `node.id`; empty: each node is its own.
     """
     if not topology:
-        return np.arange(len(room.view.nodes))
+        return np.arange(len(placement_state.view.nodes))
     key = topology if topology.startswith("node.") else NODE_LABELS + topology
-    column = room.view.attributes.codes(key)
+    column = placement_state.view.attributes.codes(key)
     if column is None:
-        return np.full(len(room.view.nodes), -1)
+        return np.full(len(placement_state.view.nodes), -1)
     codes, numbers = column
     return np.where(codes == numbers.get(None, -1), -1, codes)
 
@@ -98,9 +98,9 @@ def topology_domains(room: PlacementState, topology: str) -> NDArray[np.intp]:
 class _AffinityEvaluator:
     """Combines the affinities about one group."""
 
-    def __init__(self, room: PlacementState, group: TaskGroup) -> None:
-        n_nodes = len(room.view.nodes)
-        self._room = room
+    def __init__(self, placement_state: PlacementState, group: TaskGroup) -> None:
+        n_nodes = len(placement_state.view.nodes)
+        self._room = placement_state
         self._group = group
         self.allowed = np.ones(n_nodes, dtype=np.bool_)
         self.cost = np.zeros(n_nodes, dtype=np.int64)
@@ -190,18 +190,18 @@ def named_service(key: str, project: str) -> ServiceKey:
     return ServiceKey(other, name) if slash else ServiceKey(project, key)
 
 
-def port_capacity(room: PlacementState, ask: TaskRequest) -> NDArray[np.int64]:
+def port_capacity(placement_state: PlacementState, ask: TaskRequest) -> NDArray[np.int64]:
     """Return for how many more tasks each node has free ports: int64[n_nodes].
 
     A task takes one unknown port of a range, so all ports of a range that others use count as
     taken.
     """
-    capacity = np.full(len(room.view.nodes), np.iinfo(np.int64).max)
+    capacity = np.full(len(placement_state.view.nodes), np.iinfo(np.int64).max)
     for use in ask.ports:
         free_ports = np.full(len(capacity), use.last - use.first + 1, dtype=np.int64)
-        for other in room.ports.known():
+        for other in placement_state.ports.known():
             if _overlap(use, other):
-                for row, count in room.ports[other].items():
+                for row, count in placement_state.ports[other].items():
                     free_ports[row] -= count
         ports_per_task = sum(_overlap(use, other) for other in ask.ports)
         np.minimum(capacity, np.maximum(free_ports, 0) // ports_per_task, out=capacity)

@@ -32,9 +32,11 @@ def resource_reason(column: int) -> RefusalReason:
     return _RESOURCE_REASONS[column] if column < len(RESOURCES) else RefusalReason.GENERIC
 
 
-def condition_masks(room: PlacementState, group: TaskGroup, ask: TaskRequest) -> list[Mask]:
+def condition_masks(
+    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest
+) -> list[Mask]:
     """Return every condition that nodes must meet now to take one task of the group."""
-    view = room.view
+    view = placement_state.view
     masks: list[Mask] = [(RefusalReason.NOT_READY, view.accepts_new)]
     if group.pinned_to is not None:
         pinned = np.zeros(len(view.nodes), dtype=np.bool_)
@@ -42,10 +44,10 @@ def condition_masks(room: PlacementState, group: TaskGroup, ask: TaskRequest) ->
             pinned[view.rows[group.pinned_to]] = True
         masks.append((RefusalReason.PINNED_ELSEWHERE, pinned))
     if group.among is not None:
-        masks.append((RefusalReason.PINNED_ELSEWHERE, room.rows_of(group.among)))
-    masks += room.fixed(ask).masks
-    masks += _neighbor_masks(room, group, ask)
-    free = room.board.free
+        masks.append((RefusalReason.PINNED_ELSEWHERE, placement_state.rows_of(group.among)))
+    masks += placement_state.fixed(ask).masks
+    masks += _neighbor_masks(placement_state, group, ask)
+    free = placement_state.board.free
     masks.append((RefusalReason.TASKS, free[:, TASKS_COLUMN] >= 1))
     masks += [
         (resource_reason(column), free[:, column] >= ask.amounts[column])
@@ -53,23 +55,25 @@ def condition_masks(room: PlacementState, group: TaskGroup, ask: TaskRequest) ->
         if column != TASKS_COLUMN
     ]
     if ask.gpu is not None:
-        devices = room.board.usable_devices(ask, slice(None))
+        devices = placement_state.board.usable_devices(ask, slice(None))
         enough = devices_fit(devices, ask.gpu.count, ask.gpu.millis_per_gpu)
         masks.append((RefusalReason.GPU, enough))
     return masks
 
 
-def _neighbor_masks(room: PlacementState, group: TaskGroup, ask: TaskRequest) -> list[Mask]:
+def _neighbor_masks(
+    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest
+) -> list[Mask]:
     """Return the conditions that depend on where other tasks are."""
     masks: list[Mask] = []
-    n_nodes = len(room.view.nodes)
+    n_nodes = len(placement_state.view.nodes)
     replicas = np.zeros(n_nodes, dtype=np.int64)
-    for row, count in room.replicas[group.service].items():
+    for row, count in placement_state.replicas[group.service].items():
         replicas[row] = count
     per_node_max = ask.spec.placement.replicas_per_node_max
     if per_node_max:
         masks.append((RefusalReason.REPLICAS_PER_NODE, replicas < per_node_max))
-    affinity = evaluate_affinities(room, group, ask)
+    affinity = evaluate_affinities(placement_state, group, ask)
     if affinity is not None:
         allowed = affinity.allowed.copy()
         for cap in affinity.caps:
@@ -78,7 +82,7 @@ def _neighbor_masks(room: PlacementState, group: TaskGroup, ask: TaskRequest) ->
             allowed &= have[cap.codes + 1] < cap.most
         masks.append((RefusalReason.AFFINITY, allowed))
     if ask.ports:
-        masks.append((RefusalReason.PORT, port_capacity(room, ask) >= 1))
+        masks.append((RefusalReason.PORT, port_capacity(placement_state, ask) >= 1))
     return masks
 
 

@@ -57,9 +57,9 @@ class _VolumeGroup:
 class ColocationGroups:
     """The co-location groups of a plan, computed per project on first use."""
 
-    def __init__(self, situation: PlanningContext, services: Sequence[ServiceKey]) -> None:
+    def __init__(self, context: PlanningContext, services: Sequence[ServiceKey]) -> None:
         """Start with the plan's services, sorted; each project must be complete."""
-        self._situation = situation
+        self._situation = context
         self._services = services
         self._by_project: dict[str, dict[VolumeKey, ColocationGroup]] = {}
         self._mounted: dict[tuple[ServiceKey, ServiceRevision, int], frozenset[NodeId] | None] = {}
@@ -110,24 +110,24 @@ class ColocationGroups:
 
 
 def _find_groups(
-    situation: PlanningContext, services: Iterable[ServiceKey]
+    context: PlanningContext, services: Iterable[ServiceKey]
 ) -> dict[VolumeKey, ColocationGroup]:
     """Return a project's co-location groups by volume; a single task forms none."""
     parts: dict[VolumeKey, _VolumeGroup] = {}
-    specs = {key: situation.snapshot.services[key].spec for key in services}
+    specs = {key: context.snapshot.services[key].spec for key in services}
     for key, spec in specs.items():
         if spec.mode.kind not in GLOBAL_KINDS:  # each of their nodes has data of its own
-            for mounted, count, items in _mounted(situation, key, spec):
-                volumes = [volume for volume in mounted if not is_on_network(situation, volume)]
+            for mounted, count, items in _required_volumes(context, key, spec):
+                volumes = [volume for volume in mounted if not is_on_network(context, volume)]
                 if not volumes:
                     continue
-                pins = [*local_pins(situation, volumes), *external_pins(situation, key, spec)]
-                released = released_pins(situation, key, pins)
-                homes = _data_nodes(situation, pins, released, items)
+                pins = [*local_pins(context, volumes), *external_pins(context, key, spec)]
+                released = released_pins(context, key, pins)
+                homes = _data_nodes(context, pins, released, items)
                 if len(homes) <= 1:  # with data on several nodes it cannot run anyway
-                    among = nodes_with_network_data(situation, mounted)
+                    among = nodes_with_network_data(context, mounted)
                     if released:
-                        empty = nodes_without_copy(situation, released)
+                        empty = nodes_without_copy(context, released)
                         among = empty if among is None else among & empty
                     _merge(
                         parts,
@@ -146,22 +146,22 @@ def _find_groups(
     return groups
 
 
-def _mounted(
-    situation: PlanningContext, key: ServiceKey, spec: ServiceSpec
+def _required_volumes(
+    context: PlanningContext, key: ServiceKey, spec: ServiceSpec
 ) -> Iterator[tuple[list[VolumeKey], int, list[AssignedTask]]]:
     """Yield the volumes that a service's tasks need on one node, their count, and the tasks.
 
     Slots that have only per-slot data need not share a node.
     """
-    held = situation.held.get(key, {})
+    held = context.held.get(key, {})
     all_tasks = [item for items in held.values() for item in items]
-    shared = volume_keys(situation, key, spec)
+    shared = volume_keys(context, key, spec)
     at_once = spec.mode.parallel_max or spec.mode.replicas
     if not spec.task.container.placeholders:
         yield shared, at_once, all_tasks
         return
     slots = range(1, spec.mode.replicas + 1)
-    per_slot = {slot: volume_keys(situation, key, spec, slot) for slot in slots}
+    per_slot = {slot: volume_keys(context, key, spec, slot) for slot in slots}
     if shared:
         yield (
             [*shared, *(volume for keys in per_slot.values() for volume in keys)],
@@ -174,15 +174,15 @@ def _mounted(
 
 
 def _data_nodes(
-    situation: PlanningContext,
+    context: PlanningContext,
     pins: Sequence[VolumePin],
     released: Sequence[VolumePin],
     items: Iterable[AssignedTask],
 ) -> set[NodeId]:
     """Return the nodes with data of these tasks, or the one that gets it; not removed ones."""
     kept = (pin.node_id for pin in pins if pin not in released)
-    nodes = {node_id for node_id in kept if situation.is_registered(node_id)}
-    first = None if pins else first_task_node(situation, items)
+    nodes = {node_id for node_id in kept if context.is_registered(node_id)}
+    first = None if pins else first_task_node(context, items)
     return nodes if first is None else {first}
 
 

@@ -33,13 +33,13 @@ __all__ = ["StaleCopyGuard"]
 class StaleCopyGuard:
     """The checks of one plan."""
 
-    def __init__(self, situation: PlanningContext) -> None:
+    def __init__(self, context: PlanningContext) -> None:
         """Find the projects that need them: nearly always none."""
-        self._situation = situation
+        self._situation = context
         self._projects = {
             pin.project
-            for pin in situation.snapshot.volume_pins.values()
-            if pin.stale_copies or pin.is_removed or is_lost(situation, pin.node_id)
+            for pin in context.snapshot.volume_pins.values()
+            if pin.stale_copies or pin.is_removed or is_lost(context, pin.node_id)
         }
         self._pins: dict[tuple[ServiceKey, ServiceRevision, int], list[VolumePin]] = {}
 
@@ -47,14 +47,14 @@ class StaleCopyGuard:
         """Stop tasks on stale copies, and keep new tasks away from them."""
         if key.project not in self._projects:
             return
-        situation = self._situation
-        held = situation.held.get(key, {}).values()
+        context = self._situation
+        held = context.held.get(key, {}).values()
         stale = [item for items in held for item in items if self._is_stale(item)]
         ending = {action.task_id for action in plan.ends}
-        is_singleton = situation.snapshot.services[key].spec.dray.singleton
+        is_singleton = context.snapshot.services[key].spec.dray.singleton
         others = [item for item in stale if item.task.task_id not in ending]
         plan.ends += stop_or_forget_tasks(
-            situation, others, ActionReason.STALE_DATA, is_singleton=is_singleton
+            context, others, ActionReason.STALE_DATA, is_singleton=is_singleton
         )
         stale_ids = {item.task.task_id for item in stale}
         begins = (
@@ -66,28 +66,28 @@ class StaleCopyGuard:
 
     def _is_stale(self, item: AssignedTask) -> bool:
         """Return whether a task has a stale copy, or waits for one that a user has given up."""
-        situation, slot = self._situation, item.task.slot
-        is_waiting = is_lost(situation, item.node_id) and not situation.is_given_up(item)
+        context, slot = self._situation, item.task.slot
+        is_waiting = is_lost(context, item.node_id) and not context.is_given_up(item)
         return any(
             pin.is_given_up and is_waiting
             if pin.node_id == item.node_id
-            else stale_copy_on(situation.snapshot, pin, item.node_id) is not None
+            else stale_copy_on(context.snapshot, pin, item.node_id) is not None
             for pin in self._pins_of(slot.service_key, item.task.service_revision, slot.slot)
         )
 
     def _restrict_to_data_nodes(self, action: Action) -> Action | None:
         """Return a new task with the nodes that its data allows; None: there are none."""
         assert isinstance(action, CreateTask | MoveTask), action
-        situation, key, slot = self._situation, action.slot.service_key, action.slot.slot
+        context, key, slot = self._situation, action.slot.service_key, action.slot.slot
         pins = self._pins_of(key, action.service_revision, slot)
-        released = released_pins(situation, key, pins, slot)
+        released = released_pins(context, key, pins, slot)
         homes: set[NodeId | None] = {pin.node_id for pin in pins if pin not in released}
         homes = (homes | {action.pinned_to}) - {None}
         home = next(iter(homes), None)
-        empty = nodes_without_copy(situation, released) if released else None
+        empty = nodes_without_copy(context, released) if released else None
         if len(homes) > 1 or (home is not None and empty is not None and home not in empty):
             return None
-        new = (volume for volume in action.pins if volume not in situation.snapshot.volume_pins)
+        new = (volume for volume in action.pins if volume not in context.snapshot.volume_pins)
         renewed = (VolumeKey(pin.project, pin.volume) for pin in released)
         among = empty if home is None else None
         return replace(action, pinned_to=home, pins=(*new, *renewed), among=among)

@@ -110,17 +110,17 @@ class Pinning:
 
 
 def volume_keys(
-    situation: PlanningContext, service: ServiceKey, spec: ServiceSpec, slot: int = 0
+    context: PlanningContext, service: ServiceKey, spec: ServiceSpec, slot: int = 0
 ) -> list[VolumeKey]:
     """Return the volumes and paths whose data pins a service, in order, each once.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         service: The service.
         spec: What was asked for.
         slot: Those that only this slot has; 0: those that all its tasks share.
     """
-    record = situation.snapshot.projects.get(service.project)
+    record = context.snapshot.projects.get(service.project)
     volumes = {declared.key: declared for declared in record.spec.volumes} if record else {}
     names: list[str] = []
     slot_paths: list[str] = []  # a separate directory for each slot
@@ -128,7 +128,7 @@ def volume_keys(
         if mount.kind is MountKind.BIND:
             if is_everywhere(mount.source):
                 continue
-            is_own = _must_spread(spec) and not situation.network.nodes(mount.source)
+            is_own = _must_spread(spec) and not context.network.nodes(mount.source)
             (slot_paths if is_own else names).append(mount.source)
         elif mount.kind is MountKind.VOLUME and mount.source:
             volume = volumes.get(mount.source)
@@ -149,13 +149,13 @@ def volume_keys(
 
 
 def task_volume_keys(
-    situation: PlanningContext, service: ServiceKey, spec: ServiceSpec, slot: int
+    context: PlanningContext, service: ServiceKey, spec: ServiceSpec, slot: int
 ) -> list[VolumeKey]:
     """Return all volumes and paths whose data pins the task of a slot."""
     slot_keys = (
-        volume_keys(situation, service, spec, slot) if slot and may_have_per_slot_data(spec) else []
+        volume_keys(context, service, spec, slot) if slot and may_have_per_slot_data(spec) else []
     )
-    return [*volume_keys(situation, service, spec), *slot_keys]
+    return [*volume_keys(context, service, spec), *slot_keys]
 
 
 def may_have_per_slot_data(spec: ServiceSpec) -> bool:
@@ -180,7 +180,7 @@ def volume_name_for_slot(name: str, service: ServiceKey, spec: ServiceSpec, slot
 
 
 def per_slot_pinnings(
-    situation: PlanningContext,
+    context: PlanningContext,
     service: ServiceKey,
     spec: ServiceSpec,
     wanted: Mapping[int, NodeId | None],
@@ -189,19 +189,19 @@ def per_slot_pinnings(
     """Return where each slot must run because of data that only it has; empty: there is none.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         service: The service.
         spec: What was asked for.
         wanted: Its slots, with the node that holds the data which they share.
         held: Its tasks by slot.
     """
-    if not may_have_per_slot_data(spec) or not volume_keys(situation, service, spec, 1):
+    if not may_have_per_slot_data(spec) or not volume_keys(context, service, spec, 1):
         return {}
     pinnings = {}
     for slot, node_id in wanted.items():
-        pinning = pinning_of(situation, service, spec, held.get(slot, ()), slot)
+        pinning = pinning_of(context, service, spec, held.get(slot, ()), slot)
         if node_id is not None and pinning.node_id is not None and node_id != pinning.node_id:
-            here, there = situation.node_name(pinning.node_id), situation.node_name(node_id)
+            here, there = context.node_name(pinning.node_id), context.node_name(node_id)
             message = (
                 f"the data of replica {slot} is on {here}, and the data that all replicas share "
                 f"is on {there}: it cannot run until both are on one node"
@@ -213,7 +213,7 @@ def per_slot_pinnings(
 
 
 def pinning_of(
-    situation: PlanningContext,
+    context: PlanningContext,
     service: ServiceKey,
     spec: ServiceSpec,
     items: Iterable[AssignedTask],
@@ -222,42 +222,42 @@ def pinning_of(
     """Return where a service, or one slot of it, must run because of its data.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         service: The service.
         spec: What was asked for.
         items: All tasks that it has.
         slot: Only for data that this slot alone has; 0: for data that all its tasks share.
     """
-    keys = volume_keys(situation, service, spec, slot)
-    foreign = [] if slot else external_pins(situation, service, spec)
+    keys = volume_keys(context, service, spec, slot)
+    foreign = [] if slot else external_pins(context, service, spec)
     if not keys and not foreign:
         return Pinning()
-    stored = situation.snapshot.volume_pins
+    stored = context.snapshot.volume_pins
     before = [stored[key] for key in keys if key in stored]
-    known = [_with_reported_export(situation, pin) for pin in before]
+    known = [_with_reported_export(context, pin) for pin in before]
     moved = tuple(
         VerdictPut(now, "it is on a network file system")
         for pin, now in zip(before, known, strict=True)
         if pin != now
     )
     local = [pin for pin in known if not pin.export]
-    verdicts = (*_pin_updates(situation, local), *moved)
-    released = released_pins(situation, service, [*local, *foreign], slot)
+    verdicts = (*_pin_updates(context, local), *moved)
+    released = released_pins(context, service, [*local, *foreign], slot)
     kept = [pin for pin in (*local, *foreign) if pin not in released]
-    notes = tuple(dict.fromkeys(_waiting_notes(situation, service, kept)))
+    notes = tuple(dict.fromkeys(_waiting_notes(context, service, kept)))
     nodes = sorted({pin.node_id for pin in kept})
     if len(nodes) > 1:
-        notes = (_split_data_note(situation, service, kept), *notes)
+        notes = (_split_data_note(context, service, kept), *notes)
         return Pinning(is_unsatisfiable=True, verdicts=verdicts, notes=notes)
     renewed = {VolumeKey(pin.project, pin.volume) for pin in released}
     open_keys = tuple(key for key in keys if key not in stored or key in renewed)
     is_shared = len(local) < len(known)
-    node_id = nodes[0] if nodes else _node_for_new_data(situation, items, open_keys)
+    node_id = nodes[0] if nodes else _node_for_new_data(context, items, open_keys)
     if released:
-        empty = nodes_without_copy(situation, released)
+        empty = nodes_without_copy(context, released)
         node_id = node_id if nodes or node_id in empty else None
-        if node_id not in empty and (nodes or not _is_any_eligible(situation, spec, empty)):
-            notes += tuple(_no_empty_node_note(situation, service, pin) for pin in released)
+        if node_id not in empty and (nodes or not _is_any_eligible(context, spec, empty)):
+            notes += tuple(_no_empty_node_note(context, service, pin) for pin in released)
             return Pinning(
                 node_id, open_keys, is_unsatisfiable=True, verdicts=verdicts, notes=notes
             )
@@ -265,12 +265,9 @@ def pinning_of(
         is_open = bool(open_keys)
         return Pinning(pins=open_keys, is_open=is_open, is_shared=is_shared, verdicts=verdicts)
     fresh = [
-        _with_reported_export(
-            situation, next_pin(situation.snapshot, key, node_id, situation.now_unix_s)
-        )
+        _with_reported_export(context, next_pin(context.snapshot, key, node_id, context.now_unix_s))
         for key in open_keys
-        if any(item.node_id == node_id for item in items)
-        and _is_mount_known(situation, node_id, key)
+        if any(item.node_id == node_id for item in items) and _is_mount_known(context, node_id, key)
     ]
     verdicts += tuple(VerdictPut(pin, "its task is there") for pin in fresh)
     is_shared |= any(pin.export for pin in fresh)
@@ -279,74 +276,70 @@ def pinning_of(
     return Pinning(node_id, open_keys, is_shared=is_shared, verdicts=verdicts, notes=notes)
 
 
-def local_pins(situation: PlanningContext, keys: Iterable[VolumeKey]) -> list[VolumePin]:
+def local_pins(context: PlanningContext, keys: Iterable[VolumeKey]) -> list[VolumePin]:
     """Return the stored pins of those volumes and paths whose data is on one node."""
-    stored = situation.snapshot.volume_pins
-    pins = (_with_reported_export(situation, stored[key]) for key in keys if key in stored)
+    stored = context.snapshot.volume_pins
+    pins = (_with_reported_export(context, stored[key]) for key in keys if key in stored)
     return [pin for pin in pins if not pin.export]
 
 
 def released_pins(
-    situation: PlanningContext, service: ServiceKey, pins: Sequence[VolumePin], slot: int = 0
+    context: PlanningContext, service: ServiceKey, pins: Sequence[VolumePin], slot: int = 0
 ) -> list[VolumePin]:
     """Return those of a task's pins whose volumes start empty with its next task.
 
     Lost copies are released together or not at all: with one of them the task waits anyway.
     """
     removed = [pin for pin in pins if pin.is_removed and pin.project == service.project]
-    lost = [pin for pin in pins if pin not in removed and is_lost(situation, pin.node_id)]
+    lost = [pin for pin in pins if pin not in removed and is_lost(context, pin.node_id)]
     is_released = all(
         pin.project == service.project
-        and (pin.is_given_up or _is_loss_accepted(situation, service, pin, slot))
+        and (pin.is_given_up or _is_loss_accepted(context, service, pin, slot))
         for pin in lost
     )
     return [*removed, *lost] if is_released else removed
 
 
 def _is_loss_accepted(
-    situation: PlanningContext, service: ServiceKey, pin: VolumePin, slot: int
+    context: PlanningContext, service: ServiceKey, pin: VolumePin, slot: int
 ) -> bool:
-    if not _accepts_loss(situation, service) or _service_refusing_loss(
-        situation, service, pin, slot
-    ):
+    if not _accepts_loss(context, service) or _service_refusing_loss(context, service, pin, slot):
         return False
-    failover_unix_s = situation.failover_at(pin.node_id, service)
-    is_removed = not situation.is_registered(pin.node_id)
+    failover_unix_s = context.failover_at(pin.node_id, service)
+    is_removed = not context.is_registered(pin.node_id)
     return is_removed or (
-        failover_unix_s is not None and situation.has_passed(failover_unix_s + LOSS_GRACE_S)
+        failover_unix_s is not None and context.has_passed(failover_unix_s + LOSS_GRACE_S)
     )
 
 
-def _accepts_loss(situation: PlanningContext, service: ServiceKey) -> bool:
+def _accepts_loss(context: PlanningContext, service: ServiceKey) -> bool:
     """Return whether the newest revision accepts; that of a rollback may be outdated."""
-    record = situation.snapshot.services.get(service)
+    record = context.snapshot.services.get(service)
     return record is not None and record.spec.dray.volume_loss is VolumeLoss.ACCEPT
 
 
 def _service_refusing_loss(
-    situation: PlanningContext, service: ServiceKey, pin: VolumePin, slot: int
+    context: PlanningContext, service: ServiceKey, pin: VolumePin, slot: int
 ) -> ServiceKey | None:
     """Return a service that does not accept the loss of a volume, or of one that goes with it."""
     mounted = {
-        key: set(task_volume_keys(situation, key, record.spec, slot or 1))
-        for key, record in situation.snapshot.services.items()
+        key: set(task_volume_keys(context, key, record.spec, slot or 1))
+        for key, record in context.snapshot.services.items()
         if key.project == service.project and record.spec.mode.kind not in GLOBAL_KINDS
     }
     volumes = {VolumeKey(pin.project, pin.volume)}
     while sharing := sorted(key for key, keys in mounted.items() if keys & volumes):
         for key in sharing:
-            if not _accepts_loss(situation, key):
+            if not _accepts_loss(context, key):
                 return key
-            others = local_pins(situation, mounted.pop(key))
+            others = local_pins(context, mounted.pop(key))
             volumes |= {VolumeKey(other.project, other.volume) for other in others}
     return None
 
 
-def nodes_without_copy(
-    situation: PlanningContext, pins: Collection[VolumePin]
-) -> frozenset[NodeId]:
+def nodes_without_copy(context: PlanningContext, pins: Collection[VolumePin]) -> frozenset[NodeId]:
     """Return the nodes where all of these volumes would start empty."""
-    snapshot, nodes = situation.snapshot, situation.observed.nodes
+    snapshot, nodes = context.snapshot, context.observed.nodes
     # Replicas that are kept apart have a pin each for one path: any stale copy there counts.
     paths = {(pin.project, pin.volume.partition("//")[0]) for pin in pins if pin.volume[0] == "/"}
     siblings = [
@@ -363,18 +356,18 @@ def nodes_without_copy(
 
 
 def _is_any_eligible(
-    situation: PlanningContext, spec: ServiceSpec, node_ids: Iterable[NodeId]
+    context: PlanningContext, spec: ServiceSpec, node_ids: Iterable[NodeId]
 ) -> bool:
     """Return whether one of these nodes takes new tasks and meets a service's conditions."""
     return any(
-        is_eligible(spec, situation.snapshot.nodes[node_id], node.info, has_task=True)
+        is_eligible(spec, context.snapshot.nodes[node_id], node.info, has_task=True)
         for node_id in node_ids
-        if situation.accepts_new(node_id) and (node := situation.node(node_id)) and node.info
+        if context.accepts_new(node_id) and (node := context.node(node_id)) and node.info
     )
 
 
 def nodes_with_network_data(
-    situation: PlanningContext, keys: Iterable[VolumeKey]
+    context: PlanningContext, keys: Iterable[VolumeKey]
 ) -> frozenset[NodeId] | None:
     """Return the nodes that have mounted all of this data that is on network file systems.
 
@@ -382,26 +375,26 @@ def nodes_with_network_data(
     """
     common: frozenset[NodeId] | None = None
     for key in keys:
-        if not is_on_network(situation, key):
+        if not is_on_network(context, key):
             continue
-        by_place = situation.network.nodes(key.volume)
-        pin = situation.snapshot.volume_pins.get(key)
+        by_place = context.network.nodes(key.volume)
+        pin = context.snapshot.volume_pins.get(key)
         if pin is None:
             nodes = frozenset(node_id for node_ids in by_place.values() for node_id in node_ids)
         else:
-            nodes = by_place.get(_with_reported_export(situation, pin).export, frozenset())
+            nodes = by_place.get(_with_reported_export(context, pin).export, frozenset())
         common = nodes if common is None else common & nodes
     return common
 
 
-def is_on_network(situation: PlanningContext, key: VolumeKey) -> bool:
+def is_on_network(context: PlanningContext, key: VolumeKey) -> bool:
     """Return whether data is on a network file system, so that it pins nothing to one node."""
     if not _is_path(key):
         return False
-    pin = situation.snapshot.volume_pins.get(key)
+    pin = context.snapshot.volume_pins.get(key)
     if pin is None:
-        return bool(situation.network.nodes(key.volume))
-    return bool(_with_reported_export(situation, pin).export)
+        return bool(context.network.nodes(key.volume))
+    return bool(_with_reported_export(context, pin).export)
 
 
 def _is_path(key: VolumeKey) -> bool:
@@ -409,43 +402,43 @@ def _is_path(key: VolumeKey) -> bool:
     return key.volume.startswith("/")
 
 
-def _is_mount_known(situation: PlanningContext, node_id: NodeId, key: VolumeKey) -> bool:
+def _is_mount_known(context: PlanningContext, node_id: NodeId, key: VolumeKey) -> bool:
     """Return whether the node has reported whether this path is local or a network mount."""
-    return not _is_path(key) or situation.network.place(node_id, key.volume) is not None
+    return not _is_path(key) or context.network.place(node_id, key.volume) is not None
 
 
-def _with_reported_export(situation: PlanningContext, pin: VolumePin) -> VolumePin:
+def _with_reported_export(context: PlanningContext, pin: VolumePin) -> VolumePin:
     """Return a pin updated with the export that its node reports at that path.
 
     If the node reports none, or is unknown, the stored export holds: it may not be mounted yet.
     """
     if not pin.volume.startswith("/"):
         return pin
-    export = situation.network.place(pin.node_id, pin.volume)
+    export = context.network.place(pin.node_id, pin.volume)
     if not export or export == pin.export:
         return pin
-    if pin.export and situation.network.nodes(pin.volume).get(pin.export):
+    if pin.export and context.network.nodes(pin.volume).get(pin.export):
         return pin  # others still have it: this node has mounted something else
     return replace(pin, export=export)
 
 
 def _node_for_new_data(
-    situation: PlanningContext, items: Iterable[AssignedTask], keys: Iterable[VolumeKey]
+    context: PlanningContext, items: Iterable[AssignedTask], keys: Iterable[VolumeKey]
 ) -> NodeId | None:
     """Return the node of the first task if new data belongs there, or None."""
-    home = first_task_node(situation, items) if keys else None
-    nodes = None if home is None else nodes_with_network_data(situation, keys)
+    home = first_task_node(context, items) if keys else None
+    nodes = None if home is None else nodes_with_network_data(context, keys)
     return home if nodes is None or home in nodes else None
 
 
 def external_pins(
-    situation: PlanningContext, service: ServiceKey, spec: ServiceSpec
+    context: PlanningContext, service: ServiceKey, spec: ServiceSpec
 ) -> list[VolumePin]:
     """Return the pins of a service's external volumes that other projects have created.
 
     A volume that exists on several nodes does not pin.
     """
-    record = situation.snapshot.projects.get(service.project)
+    record = context.snapshot.projects.get(service.project)
     external = (
         {volume.key: volume.name for volume in record.spec.volumes if volume.external}
         if record
@@ -458,7 +451,7 @@ def external_pins(
     if not names:
         return []
     by_volume: dict[str, dict[NodeId, VolumePin]] = {}
-    for pin in situation.snapshot.volume_pins.values():
+    for pin in context.snapshot.volume_pins.values():
         if pin.volume in names:
             by_volume.setdefault(pin.volume, {})[pin.node_id] = pin
     return [pin for _, pins in sorted(by_volume.items()) if len(pins) == 1 for pin in pins.values()]
@@ -470,20 +463,20 @@ def is_local(volume: VolumeSpec) -> bool:
     return not volume.external and volume.driver in ("", "local") and not is_shared
 
 
-def is_lost(situation: PlanningContext, node_id: NodeId) -> bool:
+def is_lost(context: PlanningContext, node_id: NodeId) -> bool:
     """Return whether a node is down or was removed, and its data with it."""
-    return is_node_lost(situation.snapshot, situation.observed.nodes, node_id)
+    return is_node_lost(context.snapshot, context.observed.nodes, node_id)
 
 
-def first_task_node(situation: PlanningContext, items: Iterable[AssignedTask]) -> NodeId | None:
+def first_task_node(context: PlanningContext, items: Iterable[AssignedTask]) -> NodeId | None:
     """Return the node of the service's first task, which must have created its data, or None."""
-    homes = [item for item in items if not item.task.stop and not situation.is_given_up(item)]
+    homes = [item for item in items if not item.task.stop and not context.is_given_up(item)]
     return min(homes, key=lambda task: task.task.task_id).node_id if homes else None
 
 
-def _pin_updates(situation: PlanningContext, pins: list[VolumePin]) -> Iterator[VerdictChange]:
+def _pin_updates(context: PlanningContext, pins: list[VolumePin]) -> Iterator[VerdictChange]:
     """Yield the changes of pins that follow from the reports of nodes."""
-    snapshot, nodes = situation.snapshot, situation.observed.nodes
+    snapshot, nodes = context.snapshot, context.observed.nodes
     for pin in pins:
         node = nodes.get(pin.node_id)
         is_reported = node is not None and pin.volume in node.volumes
@@ -497,55 +490,53 @@ def _pin_updates(situation: PlanningContext, pins: list[VolumePin]) -> Iterator[
                 yield VerdictPut(replace(pin, stale_copies=tuple(left)), "a stale copy is gone")
 
 
-def _split_data_note(
-    situation: PlanningContext, service: ServiceKey, pins: list[VolumePin]
-) -> Note:
-    where = ", ".join(f"{pin.volume} on {node_label(situation.snapshot, pin)}" for pin in pins)
+def _split_data_note(context: PlanningContext, service: ServiceKey, pins: list[VolumePin]) -> Note:
+    where = ", ".join(f"{pin.volume} on {node_label(context.snapshot, pin)}" for pin in pins)
     message = f"its data is on different nodes ({where}): move it to one node, or it cannot run"
     return Note(f"{service.project}/{service.service}", message)
 
 
 def _waiting_notes(
-    situation: PlanningContext, service: ServiceKey, pins: list[VolumePin]
+    context: PlanningContext, service: ServiceKey, pins: list[VolumePin]
 ) -> Iterator[Note]:
     """Yield the notes of a service whose data is out of reach."""
     subject = f"{service.project}/{service.service}"
     for pin in pins:
-        if is_lost(situation, pin.node_id) and not pin.is_given_up:
-            label = volume_label(situation.snapshot, pin)
-            message = f"{service.service} needs volume {label}, {_whereabouts(situation, pin)}"
-            if _accepts_loss(situation, service):
-                other = _service_refusing_loss(situation, service, pin, 0)
+        if is_lost(context, pin.node_id) and not pin.is_given_up:
+            label = volume_label(context.snapshot, pin)
+            message = f"{service.service} needs volume {label}, {_describe_location(context, pin)}"
+            if _accepts_loss(context, service):
+                other = _service_refusing_loss(context, service, pin, 0)
                 message += (
                     f"; {other.service} shares its volumes and does not accept their loss"
                     if other
                     else f"; it starts empty if the node stays down for {LOSS_GRACE_S:.0f} s"
                 )
             yield Note(subject, f"{message}. Options: {RECOVER_COMMAND} {label}")
-        elif situation.is_drained(pin.node_id):
-            name = situation.node_name(pin.node_id)
-            label = volume_label(situation.snapshot, pin)
+        elif context.is_drained(pin.node_id):
+            name = context.node_name(pin.node_id)
+            label = volume_label(context.snapshot, pin)
             message = f"volume {label} keeps {service.service} on {name}, which is being drained"
             yield Note(subject, f"{message}. Options: dray volume move {label} NODE")
 
 
-def _whereabouts(situation: PlanningContext, pin: VolumePin) -> str:
+def _describe_location(context: PlanningContext, pin: VolumePin) -> str:
     if pin.is_removed:
         return "whose current copy was removed"
-    state = "down" if situation.is_registered(pin.node_id) else "removed"
-    return f"which is on {node_label(situation.snapshot, pin)} ({state})"
+    state = "down" if context.is_registered(pin.node_id) else "removed"
+    return f"which is on {node_label(context.snapshot, pin)} ({state})"
 
 
-def _no_empty_node_note(situation: PlanningContext, service: ServiceKey, pin: VolumePin) -> Note:
+def _no_empty_node_note(context: PlanningContext, service: ServiceKey, pin: VolumePin) -> Note:
     """Return the note of a service that may start empty, but has no node for it."""
-    snapshot = situation.snapshot
+    snapshot = context.snapshot
     label = volume_label(snapshot, pin)
-    message = f"{service.service} needs volume {label}, {_whereabouts(situation, pin)}, "
+    message = f"{service.service} needs volume {label}, {_describe_location(context, pin)}, "
     message += "and no suitable node can start it empty"
-    stale = nodes_with_stale_copy(snapshot, situation.observed.nodes, pin)
+    stale = nodes_with_stale_copy(snapshot, context.observed.nodes, pin)
     if stale:
-        stale.sort(key=lambda node_id: (is_lost(situation, node_id), situation.node_name(node_id)))
-        name = situation.node_name(stale[0])
+        stale.sort(key=lambda node_id: (is_lost(context, node_id), context.node_name(node_id)))
+        name = context.node_name(stale[0])
         message += f": {name} has a stale copy. Options: {RECOVER_COMMAND} {label} --from {name}"
         if not pin.volume.startswith("/"):
             message += f", or dray volume rm {label} --node {name}"

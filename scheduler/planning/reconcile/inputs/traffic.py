@@ -18,54 +18,54 @@ PORT_REPORT_TIMEOUT_S: Final = (
 _EPHEMERAL_PORT_MIN: Final = 32_768  # Linux picks ports from here on at random
 
 
-def traffic_of(situation: PlanningContext, record: ServiceRecord) -> Traffic | None:
+def traffic_of(context: PlanningContext, record: ServiceRecord) -> Traffic | None:
     """Return a service's request counts and promotion state; None without canary updates."""
     if record.spec.dray.canary is None or not record.spec.mode.replicas:
         return None
     key = ServiceKey(record.project, record.spec.name)
     old, new = split_request_counts(
-        situation.observed.requests.get(key, {}),
-        lambda revision: situation.are_revisions_equivalent(key, revision, record.revision),
+        context.observed.requests.get(key, {}),
+        lambda revision: context.are_revisions_equivalent(key, revision, record.revision),
     )
-    project = situation.snapshot.projects.get(record.project)
+    project = context.snapshot.projects.get(record.project)
     step = next(
         (
             promotion.step
             for promotion in (project.promotions if project else ())
             if promotion.service == record.spec.name
-            and situation.are_revisions_equivalent(key, promotion.service_revision, record.revision)
+            and context.are_revisions_equivalent(key, promotion.service_revision, record.revision)
         ),
         0,
     )
-    waits = _outdated_node_message(situation)
+    waits = _outdated_node_message(context)
     return Traffic(
-        old, new, bool(record.spec.dray.ingress), step, waits, _evidence(situation, record)
+        old, new, bool(record.spec.dray.ingress), step, waits, _evidence(context, record)
     )
 
 
-def _evidence(situation: PlanningContext, record: ServiceRecord) -> TaskEvidence:
+def _evidence(context: PlanningContext, record: ServiceRecord) -> TaskEvidence:
     """Return what nodes report of the new tasks that serve, compared with the old ones."""
     key = ServiceKey(record.project, record.spec.name)
-    rollout = situation.snapshot.rollouts.get(key)
+    rollout = context.snapshot.rollouts.get(key)
     if rollout is None or rollout.canary is None or not rollout.canary.step:
         return TaskEvidence()
     old_ports: set[int] = set()
     new_ports: list[set[int]] = []
     is_unmeasured = is_healthy = has_replied = False
-    for task in (task for tasks in situation.held.get(key, {}).values() for task in tasks):
-        attempt, usage = situation.attempt(task), situation.observed.usage.get(task.task.task_id)
-        if attempt is None or task.task.stop or not situation.serves(task):
+    for task in (task for tasks in context.held.get(key, {}).values() for task in tasks):
+        attempt, usage = context.attempt(task), context.observed.usage.get(task.task.task_id)
+        if attempt is None or task.task.stop or not context.serves(task):
             continue
         revision = task.task.service_revision
-        if situation.are_revisions_equivalent(key, revision, record.revision):
+        if context.are_revisions_equivalent(key, revision, record.revision):
             is_healthy |= attempt.health is Health.HEALTHY
             has_replied |= usage is not None and usage.has_replied
             if usage is not None and usage.has_listening_ports:
                 new_ports.append(set(usage.listening_ports))
             else:
-                age_s = situation.now_unix_s - attempt.started_unix_s
+                age_s = context.now_unix_s - attempt.started_unix_s
                 is_unmeasured |= abs(age_s) < PORT_REPORT_TIMEOUT_S
-        elif usage is not None and situation.are_revisions_equivalent(
+        elif usage is not None and context.are_revisions_equivalent(
             key, revision, rollout.from_revision
         ):
             old_ports.update(usage.listening_ports)
@@ -86,10 +86,10 @@ def _needed_ports(spec: ServiceSpec, old_ports: set[int]) -> set[int]:
     return {port for port in old_ports if port < _EPHEMERAL_PORT_MIN}
 
 
-def _outdated_node_message(situation: PlanningContext) -> str:
+def _outdated_node_message(context: PlanningContext) -> str:
     """Return a message naming a node that is too old to split traffic; empty if there is none."""
-    for node_id, record in sorted(situation.snapshot.nodes.items()):
-        node = situation.node(node_id)
+    for node_id, record in sorted(context.snapshot.nodes.items()):
+        node = context.node(node_id)
         if node is not None and node.info and not node.info.knows_shares:
             return f"waits: node {record.name} runs an older release of dray without canary updates"
     return ""

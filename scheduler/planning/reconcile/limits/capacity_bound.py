@@ -17,14 +17,14 @@ TASK_BOUND_MIN: Final = 1_000  # this many new tasks are tried without checking 
 OVERCOMMIT_MAX: Final = 10  # the largest overcommit factor of a node class
 
 
-def task_capacity_bound(situation: PlanningContext, spec: ServiceSpec) -> int:
+def task_capacity_bound(context: PlanningContext, spec: ServiceSpec) -> int:
     """Return an upper bound on the tasks that fit in the empty cluster, from `TASK_BOUND_MIN`."""
     reserved = spec.task.reservations
     bound = 0
-    for node_id in situation.snapshot.nodes:
-        node = situation.node(node_id)
+    for node_id in context.snapshot.nodes:
+        node = context.node(node_id)
         if node is None or node.info is None:  # it may yet connect
-            bound += situation.snapshot.cluster.limits.tasks_per_node_max
+            bound += context.snapshot.cluster.limits.tasks_per_node_max
             continue
         capacity = node.info.capacity
         amounts = (

@@ -33,43 +33,41 @@ _FAILED_ROLLOUTS = frozenset(
 )
 
 
-def unmet_dependency(situation: PlanningContext, record: ServiceRecord) -> str:
+def unmet_dependency(context: PlanningContext, record: ServiceRecord) -> str:
     """Return what a service without tasks, or a changed job, waits for; empty: nothing.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         record: The service's newest revision.
     """
     if not record.spec.depends_on:
         return ""
     key = ServiceKey(record.project, record.spec.name)
     is_job = record.spec.mode.kind in JOB_KINDS
-    tasks = _tasks(situation, key)
+    tasks = _tasks(context, key)
     if tasks and (
-        not is_job or any(situation.matches_revision(task, record.revision) for task in tasks)
+        not is_job or any(context.matches_revision(task, record.revision) for task in tasks)
     ):
         return ""
-    project = situation.snapshot.projects.get(record.project)
+    project = context.snapshot.projects.get(record.project)
     if project is not None and project.spec.gang and not tasks:
-        has_run = is_job and any(
-            slot.service_key == key for slot in situation.snapshot.job_verdicts
-        )
+        has_run = is_job and any(slot.service_key == key for slot in context.snapshot.job_verdicts)
         if not has_run:
             return ""
-    return _first_unmet(situation, record, _deployment_of(situation, record), is_update=False)
+    return _first_unmet(context, record, _deployment_of(context, record), is_update=False)
 
 
-def unmet_for_update(situation: PlanningContext, record: ServiceRecord) -> str:
+def unmet_for_update(context: PlanningContext, record: ServiceRecord) -> str:
     """Return what the update of a running service waits for; empty: nothing.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         record: The service's newest revision.
     """
-    return _first_unmet(situation, record, record, is_update=True)
+    return _first_unmet(context, record, record, is_update=True)
 
 
-def _deployment_of(situation: PlanningContext, record: ServiceRecord) -> ServiceRecord | None:
+def _deployment_of(context: PlanningContext, record: ServiceRecord) -> ServiceRecord | None:
     """Return the revision that starting a service deploys; None for a routine run of a job.
 
     Only the first scheduled run of a revision deploys it. A nightly backup must not stop because
@@ -79,30 +77,30 @@ def _deployment_of(situation: PlanningContext, record: ServiceRecord) -> Service
     if run is None:
         return record
     key = ServiceKey(record.project, run.job)
-    job = situation.snapshot.services.get(key)
+    job = context.snapshot.services.get(key)
     if job is None or not run.due_unix_s:
         return None
     has_run = any(
         owner == key and verdict.started_unix_s and verdict.created_unix_s >= job.created_unix_s
-        for (owner, _), verdict in situation.snapshot.run_verdicts.items()
+        for (owner, _), verdict in context.snapshot.run_verdicts.items()
     )
     return None if has_run else job
 
 
 def _first_unmet(
-    situation: PlanningContext,
+    context: PlanningContext,
     record: ServiceRecord,
     deployed: ServiceRecord | None,
     *,
     is_update: bool,
 ) -> str:
     """Return the first thing to wait for: a direct condition, or a pending change at any depth."""
-    for via, dependency, other in _transitive_dependencies(situation, record):
+    for via, dependency, other in _transitive_dependencies(context, record):
         if via and deployed is None:
             break
         key = ServiceKey(other.project, dependency.service)
         if other.spec.mode.kind in JOB_KINDS:
-            reason = "" if _has_completed(situation, key, other) else f"{key.service} to complete"
+            reason = "" if _has_completed(context, key, other) else f"{key.service} to complete"
         elif dependency.condition is DependencyCondition.COMPLETED:  # not a job: it never will
             reason = "" if is_update or via else f"{key.service} to complete"
         else:
@@ -110,16 +108,16 @@ def _first_unmet(
             # A sidecar loses its shared namespace when the owner is replaced, so it must follow at
             # once.
             if deployed is not None and key.service not in record.spec.task.lenders:
-                reason = _pending_update(situation, other, dependency, deployed)
+                reason = _pending_update(context, other, dependency, deployed)
             if not reason and not via:
-                reason = _unmet_condition(situation, key, dependency)
-        if reason and (dependency.required or not _has_failed(situation, key)):
+                reason = _unmet_condition(context, key, dependency)
+        if reason and (dependency.required or not _has_failed(context, key)):
             return f"waits for {reason}" + (f" ({via} depends on it)" if via else "")
     return ""
 
 
 def _transitive_dependencies(
-    situation: PlanningContext, record: ServiceRecord
+    context: PlanningContext, record: ServiceRecord
 ) -> Iterator[tuple[str, Dependency, ServiceRecord]]:
     """Yield the dependencies that have tasks, direct ones first.
 
@@ -128,36 +126,35 @@ def _transitive_dependencies(
     queue, seen = [("", record)], {record.spec.name}
     for via, current in queue:
         for dependency in current.spec.depends_on:
-            other = situation.snapshot.services.get(ServiceKey(record.project, dependency.service))
+            other = context.snapshot.services.get(ServiceKey(record.project, dependency.service))
             if other is None or other.spec.dray.schedule:
                 continue
             if other.spec.mode.kind not in GLOBAL_KINDS and not other.spec.mode.replicas:
                 continue
             yield via, dependency, other
             key = ServiceKey(record.project, dependency.service)
-            if key.service not in seen and (dependency.required or not _has_failed(situation, key)):
+            if key.service not in seen and (dependency.required or not _has_failed(context, key)):
                 seen.add(key.service)
                 queue.append((key.service, other))
 
 
 def _pending_update(
-    situation: PlanningContext,
+    context: PlanningContext,
     other: ServiceRecord,
     dependency: Dependency,
     deployed: ServiceRecord,
 ) -> str:
     """Return the update of a dependency that must finish first, in words; empty: there is none."""
     key = ServiceKey(other.project, dependency.service)
-    live = _live_tasks(situation, key)
-    new = [task for task in live if situation.matches_revision(task, other.revision)]
+    live = _live_tasks(context, key)
+    new = [task for task in live if context.matches_revision(task, other.revision)]
     has_old = any(
-        not situation.matches_revision(task, other.revision)
-        and not situation.has_reported_end(task)
+        not context.matches_revision(task, other.revision) and not context.has_reported_end(task)
         for task in live
     )
-    rollout = situation.snapshot.rollouts.get(key)
+    rollout = context.snapshot.rollouts.get(key)
     pending = f"the update of {key.service} to finish"
-    if rollout is None or not situation.are_revisions_equivalent(
+    if rollout is None or not context.are_revisions_equivalent(
         key, rollout.to_revision, other.revision
     ):
         return pending if has_old else ""
@@ -170,18 +167,18 @@ def _pending_update(
     replacing = {
         slot for batch in rollout.batches if not batch.settled_unix_s for slot in batch.slots
     }
-    ready = {task.task.slot.slot for task in new if _meets(situation, task, dependency.condition)}
+    ready = {task.task.slot.slot for task in new if _meets(context, task, dependency.condition)}
     return pending if has_old or replacing - ready else ""
 
 
-def _unmet_condition(situation: PlanningContext, key: ServiceKey, dependency: Dependency) -> str:
+def _unmet_condition(context: PlanningContext, key: ServiceKey, dependency: Dependency) -> str:
     """Return the condition that no task of a dependency meets, in words; empty: one does."""
-    tasks = _live_tasks(situation, key)
-    if any(_meets(situation, task, dependency.condition) for task in tasks):
+    tasks = _live_tasks(context, key)
+    if any(_meets(context, task, dependency.condition) for task in tasks):
         return ""
     if dependency.condition is DependencyCondition.STARTED:
         return f"a task of {key.service} to run"
-    if _lacks_health_check(situation, tasks):
+    if _lacks_health_check(context, tasks):
         return (
             f"{key.service} to be healthy, but that has no health check: add one, or "
             "write condition: service_started"
@@ -189,8 +186,8 @@ def _unmet_condition(situation: PlanningContext, key: ServiceKey, dependency: De
     return f"a task of {key.service} to run and its health check to succeed"
 
 
-def _meets(situation: PlanningContext, task: AssignedTask, condition: DependencyCondition) -> bool:
-    attempt = situation.attempt(task)
+def _meets(context: PlanningContext, task: AssignedTask, condition: DependencyCondition) -> bool:
+    attempt = context.attempt(task)
     if attempt is None:
         return False
     if condition is DependencyCondition.HEALTHY:
@@ -200,43 +197,41 @@ def _meets(situation: PlanningContext, task: AssignedTask, condition: Dependency
     return attempt.state in _STARTED_STATES
 
 
-def _tasks(situation: PlanningContext, key: ServiceKey) -> list[AssignedTask]:
-    return [task for tasks in situation.held.get(key, {}).values() for task in tasks]
+def _tasks(context: PlanningContext, key: ServiceKey) -> list[AssignedTask]:
+    return [task for tasks in context.held.get(key, {}).values() for task in tasks]
 
 
-def _live_tasks(situation: PlanningContext, key: ServiceKey) -> list[AssignedTask]:
+def _live_tasks(context: PlanningContext, key: ServiceKey) -> list[AssignedTask]:
     """Return the tasks of a service that are neither stopping nor lost with their node."""
     return [
         task
-        for task in _tasks(situation, key)
-        if not task.task.stop and not situation.is_given_up(task)
+        for task in _tasks(context, key)
+        if not task.task.stop and not context.is_given_up(task)
     ]
 
 
-def _lacks_health_check(situation: PlanningContext, tasks: list[AssignedTask]) -> bool:
-    attempts = [attempt for task in tasks if (attempt := situation.attempt(task))]
+def _lacks_health_check(context: PlanningContext, tasks: list[AssignedTask]) -> bool:
+    attempts = [attempt for task in tasks if (attempt := context.attempt(task))]
     running = [attempt for attempt in attempts if attempt.state is AttemptState.RUNNING]
     return bool(running) and all(attempt.health is Health.NONE for attempt in running)
 
 
-def _has_failed(situation: PlanningContext, other: ServiceKey) -> bool:
+def _has_failed(context: PlanningContext, other: ServiceKey) -> bool:
     """Return whether a dependency has failed: its job, its update, a task, or a health check."""
-    record = situation.snapshot.services[other]
-    rollout = situation.snapshot.rollouts.get(other)
+    record = context.snapshot.services[other]
+    rollout = context.snapshot.rollouts.get(other)
     if rollout and rollout.to_revision == record.revision and rollout.state in _FAILED_ROLLOUTS:
         return True
-    for slot, verdict in situation.snapshot.job_verdicts.items():
-        is_current = slot.service_key == other and situation.are_revisions_equivalent(
+    for slot, verdict in context.snapshot.job_verdicts.items():
+        is_current = slot.service_key == other and context.are_revisions_equivalent(
             other, verdict.service_revision, record.revision
         )
         if is_current and verdict.exit_code != 0:
             return True
     tasks = [
-        task
-        for task in _tasks(situation, other)
-        if situation.matches_revision(task, record.revision)
+        task for task in _tasks(context, other) if context.matches_revision(task, record.revision)
     ]
-    attempts = [attempt for task in tasks if (attempt := situation.attempt(task))]
+    attempts = [attempt for task in tasks if (attempt := context.attempt(task))]
     return any(
         attempt.state in (AttemptState.FAILED, AttemptState.REJECTED)
         or attempt.attempt > 1
@@ -245,16 +240,16 @@ def _has_failed(situation: PlanningContext, other: ServiceKey) -> bool:
     )
 
 
-def _has_completed(situation: PlanningContext, other: ServiceKey, record: ServiceRecord) -> bool:
+def _has_completed(context: PlanningContext, other: ServiceKey, record: ServiceRecord) -> bool:
     """Return whether all slots of a job have completed, and at least one has."""
     verdicts = [
         verdict
-        for slot, verdict in situation.snapshot.job_verdicts.items()
+        for slot, verdict in context.snapshot.job_verdicts.items()
         if slot.service_key == other
-        and situation.are_revisions_equivalent(other, verdict.service_revision, record.revision)
+        and context.are_revisions_equivalent(other, verdict.service_revision, record.revision)
     ]
     wanted = record.spec.mode.replicas or len(verdicts)
     done = {verdict.slot.slot for verdict in verdicts if verdict.exit_code == 0}
     # A global job has no number of slots: those that still run have no verdict yet.
-    is_running = any(task.task.slot.slot not in done for task in _live_tasks(situation, other))
+    is_running = any(task.task.slot.slot not in done for task in _live_tasks(context, other))
     return len(done) >= max(1, wanted) and not is_running

@@ -17,7 +17,7 @@ __all__ = ["is_disrupted", "slots_over_budget"]
 
 
 def slots_over_budget(
-    situation: PlanningContext,
+    context: PlanningContext,
     unavailable_max: int | None,
     wanted: Iterable[int],
     held: Mapping[int, list[AssignedTask]],
@@ -25,7 +25,7 @@ def slots_over_budget(
     """Return the slots that must not yet leave nodes that are being drained or rebalanced.
 
     Args:
-        situation: What the plan is made from.
+        context: What the plan is made from.
         unavailable_max: The service's budget; None: it has none.
         wanted: Its slots.
         held: Its tasks by slot.
@@ -36,10 +36,10 @@ def slots_over_budget(
     disturbed = 0
     for number in wanted:
         items = held.get(number, [])
-        if is_disrupted(situation, items):
+        if is_disrupted(context, items):
             disturbed += 1
         elif any(
-            situation.is_drained(item.node_id) or item.task.task_id in situation.leaving
+            context.is_drained(item.node_id) or item.task.task_id in context.leaving
             for item in items
             if not item.task.stop
         ):
@@ -47,7 +47,7 @@ def slots_over_budget(
     return frozenset(sorted(leaving)[max(0, unavailable_max - disturbed) :])
 
 
-def is_disrupted(situation: PlanningContext, items: Iterable[AssignedTask]) -> bool:
+def is_disrupted(context: PlanningContext, items: Iterable[AssignedTask]) -> bool:
     """Return whether a slot with these tasks does not serve, or is being moved."""
     live = [item for item in items if not item.task.stop]
-    return len(live) != 1 or not situation.serves(live[0])
+    return len(live) != 1 or not context.serves(live[0])

@@ -16,26 +16,26 @@ __all__ = ["find_stand_ins"]
 
 
 def find_stand_ins(
-    situation: PlanningContext, wanted: Collection[int], held: Mapping[int, list[AssignedTask]]
+    context: PlanningContext, wanted: Collection[int], held: Mapping[int, list[AssignedTask]]
 ) -> set[TaskId]:
     """Return the surplus tasks that keep running: one for each wanted slot that does not serve.
 
     A slot without a task gets none, since it may be waiting for the capacity of the surplus.
     """
-    lacking = sum(_is_lacking(situation, held.get(number, [])) for number in wanted)
+    lacking = sum(_is_lacking(context, held.get(number, [])) for number in wanted)
     serving = [
         item.task.task_id
         for number in sorted(held)
         if number not in wanted
         for item in held[number]
-        if not item.task.stop and situation.serves(item)
+        if not item.task.stop and context.serves(item)
     ]
     return set(serving[:lacking])
 
 
-def _is_lacking(situation: PlanningContext, items: list[AssignedTask]) -> bool:
+def _is_lacking(context: PlanningContext, items: list[AssignedTask]) -> bool:
     """Return whether a slot has tasks, of which none serves, sleeps or has completed."""
     live = [item for item in items if not item.task.stop]
-    attempts = [attempt for item in live if (attempt := situation.attempt(item))]
+    attempts = [attempt for item in live if (attempt := context.attempt(item))]
     has_completed = any(attempt.state is AttemptState.COMPLETED for attempt in attempts)
-    return bool(live) and not has_completed and not any(map(situation.serves, live))
+    return bool(live) and not has_completed and not any(map(context.serves, live))

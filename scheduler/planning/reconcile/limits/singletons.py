@@ -11,14 +11,14 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 __all__ = ["singleton_wait_messages"]
 
 
-def singleton_wait_messages(situation: PlanningContext, key: ServiceKey) -> Iterator[str]:
+def singleton_wait_messages(context: PlanningContext, key: ServiceKey) -> Iterator[str]:
     """Yield why no other task of a singleton may start yet, and until when."""
-    for items in situation.held.get(key, {}).values():
+    for items in context.held.get(key, {}).values():
         for item in items:
-            node = situation.node(item.node_id)
+            node = context.node(item.node_id)
             if node is not None and node.lapses_unix_s and not node.has_lapsed:
                 until = datetime.fromtimestamp(node.lapses_unix_s, UTC)
-                name = situation.node_name(item.node_id)
+                name = context.node_name(item.node_id)
                 yield (
                     f"node {name} is out of reach and may run the task until {until:%H:%M:%S} UTC: "
                     "no other one starts before"

@@ -12,7 +12,7 @@ import pytest
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
 from dray.cli.swarm.core.plan import Plan
-from dray.cli.swarm.importing import chosen_steps, make_plan
+from dray.cli.swarm.importing import make_plan, select_steps
 from dray.cli.swarm.output_directory import freeze_stack_files
 from dray.docker_api.core.values import Json
 from dray.errors import FailedPrecondition
@@ -78,9 +78,9 @@ def test_a_stack_that_no_file_can_say_stops_no_other(tmp_path: Path) -> None:
         "blog": True,
         "shop": False,
     }
-    assert [each.project for step in chosen_steps(plan, ["shop"]) for each in step] == ["shop"]
+    assert [each.project for step in select_steps(plan, ["shop"]) for each in step] == ["shop"]
     with pytest.raises(FailedPrecondition, match="blog"):
-        chosen_steps(plan, ["blog"])
+        select_steps(plan, ["blog"])
     own = tmp_path / "swarm/blog/compose.yaml"
     own.parent.mkdir()
     own.write_text("name: blog\nservices: {web: {image: app}}\n")

@@ -68,7 +68,7 @@ def test_texts_of_users_do_not_reach_the_terminal() -> None:
 def test_a_lost_connection_is_a_note_at_the_foot() -> None:
     """What was known stays on the screen."""
     session = a_session()
-    session.cluster.lose("the leader is gone", NOW_S)
+    session.cluster.mark_disconnected("the leader is gone", NOW_S)
     assert "no connection" not in "\n".join(picture(session)).lower()  # it may be back at once
     lines = [line.text for line in render_frame(session, 80, 24, NOW_S + 3)]
     assert "this is the state of 3 s ago. Trying again: the leader" in lines[-2]

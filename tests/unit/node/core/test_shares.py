@@ -10,7 +10,7 @@ import dns.message
 import pytest
 
 from dray.model import EndpointView, Health, ServiceFacts, ServiceKey, ServiceRevision
-from dray.node.core.usable_endpoints import select, weighted
+from dray.node.core.usable_endpoints import repeat_by_weight, select
 from dray.node.dns.core.resolver import Answer, resolve
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query, parse_query
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient
@@ -38,7 +38,7 @@ def new(count: int, share: int | None, **marks: object) -> list[EndpointView]:
 
 def part_of_new(views: list[EndpointView]) -> float:
     """Return which part of random picks is of the new revision, per cent."""
-    found = weighted(select(views).used)
+    found = repeat_by_weight(select(views).used)
     return 100 * sum(each.endpoint.share is not None for each in found) / len(found)
 
 
@@ -47,7 +47,7 @@ def part_of_new(views: list[EndpointView]) -> float:
 def test_shares_hold(before: int, after: int, percent: int) -> None:
     """Within a twentieth of the smaller share, whatever the numbers of replicas."""
     views = [*old(before), *new(after, percent)]
-    found = weighted(select(views).used)
+    found = repeat_by_weight(select(views).used)
     assert len(found) <= BACKENDS_MAX
     assert part_of_new(views) == pytest.approx(percent, abs=0.051 * min(percent, 100 - percent))
 

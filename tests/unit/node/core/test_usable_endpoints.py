@@ -6,7 +6,7 @@ import pytest
 
 from dray.model import Endpoint, EndpointView, Epoch, Health, MemberState, SlotKey
 from dray.names import NodeId, TaskId, id_text
-from dray.node.core.usable_endpoints import Standing, has_ready, select, standing
+from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint, has_ready, select
 
 ALIVE, SUSPECT, STALLED, DEAD, LEFT = MemberState
 
@@ -46,21 +46,21 @@ def left_alone(
 @pytest.mark.parametrize(
     ("found", "expected"),
     [
-        (view(), (Standing.READY, "running")),
-        (view(health=Health.HEALTHY), (Standing.READY, "healthy")),
-        (view(health=Health.STARTING), (Standing.NOT_READY, "starting")),
-        (view(health=Health.UNHEALTHY), (Standing.NOT_READY, "unhealthy")),
-        (view(draining=True, health=Health.HEALTHY), (Standing.NOT_READY, "draining")),
-        (view(state=SUSPECT), (Standing.RESERVE, "node is suspect")),
-        (view(state=STALLED), (Standing.RESERVE, "node is stalled")),
-        (view(state=STALLED, health=Health.UNHEALTHY), (Standing.NOT_READY, "unhealthy")),
-        (view(state=DEAD), (Standing.LOST, "node is dead")),
-        (view(state=DEAD, draining=True), (Standing.LOST, "node is dead")),
-        (left_alone(), (Standing.RESERVE, "node's daemon is down")),
-        (left_alone(health=Health.HEALTHY), (Standing.RESERVE, "node's daemon is down")),
-        (left_alone(health=Health.UNHEALTHY), (Standing.NOT_READY, "unhealthy")),
-        (left_alone(draining=True), (Standing.NOT_READY, "draining")),
-        (view(state=LEFT), (Standing.GONE, "node has left")),
+        (view(), (EndpointStatus.READY, "running")),
+        (view(health=Health.HEALTHY), (EndpointStatus.READY, "healthy")),
+        (view(health=Health.STARTING), (EndpointStatus.NOT_READY, "starting")),
+        (view(health=Health.UNHEALTHY), (EndpointStatus.NOT_READY, "unhealthy")),
+        (view(draining=True, health=Health.HEALTHY), (EndpointStatus.NOT_READY, "draining")),
+        (view(state=SUSPECT), (EndpointStatus.RESERVE, "node is suspect")),
+        (view(state=STALLED), (EndpointStatus.RESERVE, "node is stalled")),
+        (view(state=STALLED, health=Health.UNHEALTHY), (EndpointStatus.NOT_READY, "unhealthy")),
+        (view(state=DEAD), (EndpointStatus.LOST, "node is dead")),
+        (view(state=DEAD, draining=True), (EndpointStatus.LOST, "node is dead")),
+        (left_alone(), (EndpointStatus.RESERVE, "node's daemon is down")),
+        (left_alone(health=Health.HEALTHY), (EndpointStatus.RESERVE, "node's daemon is down")),
+        (left_alone(health=Health.UNHEALTHY), (EndpointStatus.NOT_READY, "unhealthy")),
+        (left_alone(draining=True), (EndpointStatus.NOT_READY, "draining")),
+        (view(state=LEFT), (EndpointStatus.GONE, "node has left")),
     ],
     ids=[
         "no-check",
@@ -80,9 +80,9 @@ def left_alone(
         "left",
     ],
 )
-def test_standing(found: EndpointView, expected: tuple[Standing, str]) -> None:
+def test_standing(found: EndpointView, expected: tuple[EndpointStatus, str]) -> None:
     """Health, draining and the state of the node decide how fit an endpoint is."""
-    assert standing(found) == expected
+    assert classify_endpoint(found) == expected
 
 
 READY, RESERVE = view(1), view(2, state=STALLED)

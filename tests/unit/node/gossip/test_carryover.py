@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from dray.model import Fact, FactKey, FactView, Member, MemberState, ReachKind
-from dray.node.core.usable_endpoints import Standing, standing
+from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint
 from dray.node.gossip.core.facts.carryover import CARRYOVER_TTL_S, Carryover
 from dray.node.gossip.core.facts.store import FactStore
 from tests.contract.facts.builders import WEB, fact, member, node_id, service_fact
@@ -56,10 +56,13 @@ def test_a_new_life_drops_nothing_before_its_facts_arrive() -> None:
 
 def test_old_endpoints_keep_their_standing() -> None:
     """A node that is back after a power cut does not make its old endpoints ready."""
-    for seen, kept in ((ReachKind.SILENT, Standing.LOST), (ReachKind.REFUSED, Standing.RESERVE)):
+    for seen, kept in (
+        (ReachKind.SILENT, EndpointStatus.LOST),
+        (ReachKind.REFUSED, EndpointStatus.RESERVE),
+    ):
         dead = replace(member("a", MemberState.DEAD), seen=seen)
         view = Reader().hear(dead, member("a", life=2))
-        assert [standing(found)[0] for found in view.endpoints(WEB)] == [kept, kept]
+        assert [classify_endpoint(found)[0] for found in view.endpoints(WEB)] == [kept, kept]
 
 
 def test_what_the_new_life_does_not_publish_expires() -> None:

@@ -47,7 +47,7 @@ def silences(pulse: EchoMonitor, link: Link, replies: str, member: Member = NEXT
     found = []
     for number, reply in enumerate(replies):
         link.is_up = reply == "+"
-        if pulse.beat(member) is not None:
+        if pulse.send_next_echo(member) is not None:
             found.append(number)
     return found
 

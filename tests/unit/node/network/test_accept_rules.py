@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.node.network.core.accept_rules import accept_steps, own_accepts, own_handles
+from dray.node.network.core.accept_rules import accept_steps, find_dray_handles, find_dray_rules
 from dray.node.network.core.observed import DockerNetwork, ObservedNetwork
 from dray.node.network.core.steps import StepKind
 from dray.node.network.core.table.ruleset import Layout
@@ -31,7 +31,7 @@ def test_every_rule_that_is_added_is_known_again() -> None:
             else:
                 added.append(f"-A {step.command.partition('-I ')[2]}")
     assert len(added) == 4 + 3 + 2 * 4
-    assert own_accepts([*OTHERS, *added]) == added
+    assert find_dray_rules([*OTHERS, *added]) == added
 
 
 def test_rules_in_dockers_own_chain() -> None:
@@ -42,4 +42,4 @@ def test_rules_in_dockers_own_chain() -> None:
 		ip daddr 10.192.2.9 iifname != "dray0" counter packets 0 bytes 0 drop # handle 12
 	}
 }"""
-    assert own_handles(listing) == [31]
+    assert find_dray_handles(listing) == [31]

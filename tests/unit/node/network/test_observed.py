@@ -13,8 +13,8 @@ from dray.node.network.core.observed import (
     parse_neighbours,
     parse_routes,
     parse_rules,
-    strays,
     table_chains,
+    unattached_interfaces,
     unbridged_links,
 )
 
@@ -98,7 +98,7 @@ def test_containers_that_are_off_the_bridge() -> None:
         Link("veth3", "veth", index=13),
         Link("eth0", index=14),
     ]
-    assert strays({link.name: link for link in links}, {11, 12, 14}) == ("veth1",)
+    assert unattached_interfaces({link.name: link for link in links}, {11, 12, 14}) == ("veth1",)
 
 
 def test_who_is_asked_for_containers() -> None:

@@ -76,12 +76,12 @@ async def test_a_line_has_a_limit() -> None:
 async def test_reading_can_be_mixed() -> None:
     """Parts, peeks and lines take from one buffer in order."""
     found = stream(b"abcdef\nrest")
-    assert await found.exactly(2) == b"ab"
+    assert await found.read_exactly(2) == b"ab"
     assert await found.peek(3) == b"cde"
     assert await found.line_upto(3) == b"cde"
     assert await found.line_upto(30) == b"f\n"
     assert await found.read(2) == b"re"
-    assert await found.exactly(10) == b"st"
+    assert await found.read_exactly(10) == b"st"
     assert await found.read() == b""
 
 

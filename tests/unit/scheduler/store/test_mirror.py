@@ -237,7 +237,7 @@ async def test_a_store_that_went_back_is_listed_again() -> None:
         world.data.restore(backup)
         older = (await world.writer.get(keys.CLUSTER)).revision
         assert older < revision
-        mirror.saw_revision(older, before=revision)
+        mirror.check_revision(older, before=revision)
         assert mirror.revision == 0
         assert (await mirror.wait_changed(StoreRevision(0))).revision == older
         assert mirror.snapshot.nodes == {}
@@ -254,7 +254,7 @@ async def test_a_reply_that_others_have_overtaken_is_no_older_store() -> None:
         replied = await world.write(Put(keys.node_key(node_id(1)), encode(a_node(1))))
         later = await world.write(Put(keys.node_key(node_id(2)), encode(a_node(2))))
         await mirror.wait_revision(later)
-        mirror.saw_revision(replied, before)
+        mirror.check_revision(replied, before)
         assert mirror.revision == later
 
 

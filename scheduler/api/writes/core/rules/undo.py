@@ -70,7 +70,7 @@ def undo_of(
         for entry in last.services:
             replicas = services.get(entry.service, entry).replicas
             services[entry.service] = ServiceUndo(entry.service, entry.service_revision, replicas)
-        undo = _merged(undo, last)
+        undo = _merge_replaced_parts(undo, last)
     return ApplyUndo(undo.parts, tuple(services[name] for name in sorted(services)), undo.contents)
 
 
@@ -102,7 +102,7 @@ def _missing(old: Iterable[_Entry], new: Iterable[_Entry]) -> tuple[_Entry, ...]
     return tuple(entry for entry in old if entry not in kept)
 
 
-def _merged(newer: ApplyUndo, older: ApplyUndo) -> ApplyUndo:
+def _merge_replaced_parts(newer: ApplyUndo, older: ApplyUndo) -> ApplyUndo:
     """Return the parts that two applies replaced; the older form wins."""
     parts = ProjectSpec(
         newer.parts.name,

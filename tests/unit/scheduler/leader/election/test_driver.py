@@ -199,9 +199,9 @@ async def test_a_higher_epoch_than_the_stores_is_complained_about(
     """A scheduler that has seen a later store does not lead with an older one, and says so."""
     await member.memory.remember(Epoch(1, 10_000))
     async with member.running():
-        while not member.election.complaint:
+        while not member.election.ineligible_reason:
             await asyncio.sleep(0.01)
-        assert "generation 1, revision 10000 was seen" in member.election.complaint
+        assert "generation 1, revision 10000 was seen" in member.election.ineligible_reason
         assert (await MemoryStore(data).get(keys.LEADER)).item is None
 
 
