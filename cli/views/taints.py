@@ -88,7 +88,7 @@ def describe_update_risk(node: str, slots: Sequence[SlotKey]) -> str:
     """Return the warning that the services of these slots cannot start on a node again."""
     services = ", ".join(dict.fromkeys(f"{slot.project}/{slot.service}" for slot in slots))
     return (
-        f"warning: without x-dray.tolerations, {services} cannot start on {node} again. An update "
-        f"or `dray restart` removes a global task there, and waits for a task that is bound to "
-        f"{node} by a volume or constraint"
+        f"warning: without x-dray.tolerations, {services} cannot start on {node} again. If a "
+        f"task is global, or bound to {node} by a volume or constraint, its next update or "
+        "`dray restart` waits"
     )

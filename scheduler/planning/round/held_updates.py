@@ -11,12 +11,11 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
 
-from dray.model import AffinityTarget, ServiceModeKind, ServiceSpec, UpdateOrder
+from dray.model import JOB_KINDS, AffinityTarget, ServiceSpec, UpdateOrder
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.placement import Unplaced, place, update_view
 from dray.scheduler.planning.reconcile import MoveTask, Observed, Plan, StopTask
 from dray.scheduler.planning.reconcile.actions import UPDATE_REASONS
-from dray.scheduler.planning.reconcile.inputs.observed import is_ready
 from dray.scheduler.planning.round.node_columns import NodeColumns, build_task_groups
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -29,19 +28,18 @@ def hold_unplaceable_updates(
     """Return the plan without the stops of such updates, and why their slots have no node.
 
     A trial placement decides, on the nodes as they will be when all these old tasks have exited.
+    An old task that is not healthy stays too: its node restarts it, and nothing else could run.
     """
-    updates = list(_stop_first_updates(plan))
-    moves = {move.slot: move for move in updates if _may_be_healthy(observed, move.old_task_id)}
+    moves = {move.slot: move for move in _stop_first_updates(plan)}
     groups = [
         replace(group, gang="", household=None)
         for group in build_task_groups(snapshot, moves.values())
-        # A global service needs no task on a node that takes none; waiting would block the others.
-        if group.spec.mode.kind is ServiceModeKind.REPLICATED and not _needs_neighbours(group.spec)
+        if group.spec.mode.kind not in JOB_KINDS and not _needs_neighbours(group.spec)
     ]
     if not groups:
         return plan, ()
     leaving: defaultdict[NodeId, set[TaskId]] = defaultdict(set)
-    for move in updates:
+    for move in moves.values():
         leaving[move.old_node_id].add(move.old_task_id)
     view = node_columns.view(snapshot, observed)
     nodes = [node_columns.without_tasks(snapshot, *entry) for entry in leaving.items()]
@@ -66,11 +64,6 @@ def _stop_first_updates(plan: Plan) -> Iterator[MoveTask]:
             continue
         if move.order is UpdateOrder.STOP_FIRST and move.reason in UPDATE_REASONS:
             yield move
-
-
-def _may_be_healthy(observed: Observed, task_id: TaskId) -> bool:
-    attempt = observed.attempts.get(task_id)
-    return attempt is None or is_ready(attempt)
 
 
 def _needs_neighbours(spec: ServiceSpec) -> bool:

@@ -11,6 +11,7 @@ from dray.model import (
     Assignment,
     AttemptReport,
     AttemptState,
+    Availability,
     ConstraintOp,
     Dependency,
     GpuRequest,
@@ -29,6 +30,8 @@ from dray.model import (
     ResourceReservations,
     ServiceExtensions,
     ServiceKey,
+    ServiceMode,
+    ServiceModeKind,
     ServiceRecord,
     SlotKey,
     StoreRevision,
@@ -121,13 +124,11 @@ class Leader:
         }
         self.snapshot = replace(self.snapshot, nodes=nodes)
 
-    def round(self, *, is_slow: bool = False) -> RoundPlan:
+    def round(self, *, is_slow: bool = False, state=AttemptState.RUNNING) -> RoundPlan:
         """Plan, and store what comes of it; `is_slow`: what was told to stop still runs."""
         ended = AttemptState.STOPPING if is_slow else AttemptState.STOPPED
         attempts = {
-            task.task_id: AttemptReport(
-                task.task_id, 1, ended if task.stop else AttemptState.RUNNING
-            )
+            task.task_id: AttemptReport(task.task_id, 1, ended if task.stop else state)
             for task in self.tasks()
         }
         nodes = {
@@ -373,6 +374,34 @@ def test_a_stop_first_update_that_fits_nowhere_keeps_the_old_task(change, is_sin
     leader.ask(a_record(a_service(image="web:2", dray=dray), revision=3))
     leader.settle()
     assert [task.service_revision for task in leader.tasks()] == [3]
+
+
+def test_a_held_update_lets_the_old_task_restart() -> None:
+    """After a crash or a reboot it is not healthy for a moment, and nothing could replace it."""
+    leader = Leader(1, ROOM)
+    leader.ask(asking("web", 1, 1))
+    leader.settle()
+    before = leader.tasks()
+    leader.ask(replace(asking("web", 1, 5), revision=2))
+    leader.round(state=AttemptState.STARTING)
+    assert leader.tasks() == before
+
+
+def test_the_update_of_a_global_service_waits_for_a_paused_node() -> None:
+    """The node would lose its task, and the update would count as complete."""
+    leader = Leader(1, ROOM)
+    mode = ServiceMode(ServiceModeKind.GLOBAL, 0)
+    leader.ask(a_record(a_service(mode=mode)))
+    leader.settle()
+    before, active = leader.tasks(), leader.snapshot.nodes
+    paused = {node_id(1): a_node(1, availability=Availability.PAUSE)}
+    leader.snapshot = replace(leader.snapshot, nodes=paused)
+    leader.ask(a_record(a_service(mode=mode, image="web:2"), revision=2))
+    leader.settle()
+    assert leader.tasks() == before
+    leader.snapshot = replace(leader.snapshot, nodes=active)
+    leader.settle()
+    assert [task.service_revision for task in leader.tasks()] == [2]
 
 
 def test_services_that_swap_their_reservations_are_not_held_back() -> None:
