@@ -400,7 +400,10 @@ class State:
         is_watched = self.now_unix_s < converged_unix_s < NEVER
         unpublished, is_published = self._publish_failures(key)
         stuck = stuck_runs(self.snapshot, record, self.tasks_of, self.now_unix_s)
-        others = (*drain_blockers(self.snapshot, self.memory, tasks), *unpublished, *stuck)
+        blockers = drain_blockers(self.snapshot, self.memory, tasks)
+        if is_rolling and not blockers:
+            blockers = self._unplaced_successors(tasks)
+        others = (*blockers, *unpublished, *stuck)
         problems = (*self._lost_node_notes(key, tasks), *self._problems(tasks), *others)
         return Service(
             record,
@@ -413,6 +416,12 @@ class State:
             converged_unix_s if is_watched else 0.0,
             0 if is_rolling else self._count_failed(key, tasks),
         )
+
+    def _unplaced_successors(self, tasks: list[Task]) -> list[str]:
+        """Return why running tasks cannot be replaced, once for each reason."""
+        pending = self.memory.pending_reasons if self.memory else {}
+        reasons = (pending.get(task.slot) for task in tasks if task.state is SlotState.RUNNING)
+        return [f"the update waits: {reason}" for reason in dict.fromkeys(reasons) if reason]
 
     def _lost_node_notes(self, key: ServiceKey, tasks: list[Task]) -> tuple[str, ...]:
         """Return the leader's note on tasks that wait for a lost node: its volumes, or a delay."""

@@ -119,6 +119,21 @@ async def test_what_cannot_leave_a_drained_node_is_told() -> None:
         assert explained.pending[0].slots == (a_slot(1), a_slot(2))
 
 
+async def test_an_update_without_a_node_says_why() -> None:
+    """The old task runs, so no slot is pending; `dray up` shows the service's problems."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(project_of(a_service("web")))
+        await made.assign({1: [a_task(1)]})
+        made.report(running(a_task(1)))
+        await client.apply_project(project_of(a_service("web", image="web:2")))
+        rollout = RolloutVerdict(a_slot(1).service_key, RolloutState.RUNNING, 1, 2, 0.0)
+        await made.write(Put(keys.rollout_key(rollout.service), encode(rollout)))
+        made.lead(pending_reasons={a_slot(1): "no memory"})
+        service = (await client.get_service("shop", "web")).service
+        assert service.problems == ("the update waits: no memory",)
+
+
 async def test_a_task_that_its_volume_holds_does_not_wait_for_capacity() -> None:
     """Adding a node would not help, so the message does not suggest it."""
     async with cluster() as made, made.client() as client:
