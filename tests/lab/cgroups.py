@@ -18,7 +18,7 @@ from tests.lab.specs import CgroupMount
 
 PREFIX = "dray-lab-"
 CONTROLLERS_V2 = ("cpu", "cpuset", "io", "memory", "pids")
-END_DEADLINE_S = 10.0
+END_DEADLINE_S = 60.0  # a killed process still waits for its disk writes
 POLL_S = 0.01
 
 
