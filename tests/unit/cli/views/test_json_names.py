@@ -20,12 +20,17 @@ def offered() -> dict[str, set[str]]:
     }
 
 
+def _builds_json(node: ast.AST) -> bool:
+    name = getattr(node, "name", "")
+    return "plain" in name or name.endswith("_to_json")
+
+
 def _named(tree: ast.Module) -> Iterator[tuple[str, set[str]]]:
     for node in tree.body:
         if isinstance(node, ast.ClassDef):
-            parts = [each for each in node.body if "plain" in getattr(each, "name", "")]
+            parts = [each for each in node.body if _builds_json(each)]
         else:
-            parts = [node] if "plain" in getattr(node, "name", "") else []
+            parts = [node] if _builds_json(node) else []
         names = {
             key.value
             for part in parts
