@@ -34,7 +34,7 @@ from typing import Final
 from benchmarks.told import about
 from dray.addresses import HostPort, parse_host_port
 from dray.client import Client
-from dray.log import LogLevel, configure
+from dray.daemon.log import LogLevel, configure
 from tests.builders import a_node, a_service, a_slot, a_task
 from tests.contract.client.rig import Cluster, cluster, project_of, running
 

@@ -20,7 +20,7 @@ import psutil
 import structlog
 
 from dray.clock import SystemClock
-from dray.log import get_logger
+from dray.daemon.log import get_logger
 from dray.machine.tools import run_tool
 from dray.model import (
     Endpoint,

@@ -22,8 +22,8 @@ from dray.addresses import HostPort, parse_host_ports
 from dray.cli.access.contexts import Contexts, config_directory
 from dray.cli.access.saved_context import SavedContext
 from dray.cli.exit_status import UsageError
+from dray.cluster.ports import API_PORT
 from dray.errors import DrayError
-from dray.ports import API_PORT
 
 if TYPE_CHECKING:
     from dray.tls import TlsFiles
@@ -255,7 +255,7 @@ def _file_values(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
 
 
 def _parse_file(path: Path, content: bytes) -> dict[str, Any]:
-    from dray.toml_text import parse_toml
+    from dray.utils.toml_text import parse_toml
 
     try:
         return parse_toml(content)

@@ -13,7 +13,7 @@ import h11
 
 from dray.docker_api.incoming import CHUNK_BYTES, HEAD_BYTES_MAX, IncomingRequest
 from dray.errors import InvalidRequest, PeerMisbehaved, Unavailable
-from dray.http_client import HttpResponse, Transport, send_request
+from dray.utils.http_client import HttpResponse, Transport, send_request
 
 __all__ = ["Engine", "EngineReply"]
 

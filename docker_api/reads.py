@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from dray.client import Client
 from dray.clock import Clock
+from dray.cluster.revisions import revert_target
 from dray.docker_api.cluster import Cluster
 from dray.docker_api.core.answers import cluster_info, cluster_objects
 from dray.docker_api.core.answers.service_specs import service_spec
@@ -29,7 +30,6 @@ from dray.docker_api.replies import HandlerResult, Reply, json_reply
 from dray.errors import DrayError, NotFound, PermissionDenied, Unavailable, Unimplemented
 from dray.model import ServiceKey
 from dray.names import DOCKER_NETWORK, TaskId, dns_label, is_id
-from dray.revisions import revert_target
 from dray.views import Node, Service, Task
 
 __all__ = ["ReadHandlers"]

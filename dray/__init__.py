@@ -10,3 +10,6 @@ from dray.errors import DrayError, ErrorCode
 __all__ = ["DrayError", "ErrorCode", "__version__"]
 
 __version__ = "0.1.0.dev0"
+
+# Modules that earlier releases had directly in this package stay importable by their old names.
+__path__.append(f"{__path__[0]}/_deprecated")

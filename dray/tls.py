@@ -313,7 +313,7 @@ def add_health_and_reflection(
     """
     from grpc_health.v1 import health, health_pb2_grpc
 
-    from dray.reflection import REFLECTION, LateReflection
+    from dray.daemon.reflection import REFLECTION, LateReflection
 
     servicer = health.aio.HealthServicer()
     health_pb2_grpc.add_HealthServicer_to_server(servicer, bound.server)

@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from dray.cluster.ports import API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.host.core import proc
 from dray.host.core.findings import Finding, report
@@ -38,7 +39,6 @@ from dray.machine.core.ranges import HostRoute
 from dray.machine.restart_settings import is_forwarding_persistent, restart_problems
 from dray.machine.tools import TOOL_PATH, run_tool
 from dray.node.network.core.table import ruleset
-from dray.ports import API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT
 
 __all__ = ["Finding", "default_address", "report", "run_preflight_checks"]
 

@@ -17,6 +17,7 @@ from typing import Final
 from dray.access.tls_probe import ProbeResult, probe_scheduler
 from dray.addresses import HostPort
 from dray.client import Client, ClientLimits
+from dray.cluster.ports import API_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.clone_guard import take_over
 from dray.host.core.proc import local_addresses
@@ -28,7 +29,6 @@ from dray.host.store.settings import read_member_identity
 from dray.host.supervision.services import Services
 from dray.model import NodeCondition
 from dray.node.agent.disk.data_directory import Disk
-from dray.ports import API_PORT
 from dray.tls import Tls
 
 __all__ = ["ReaddressResult", "Readdressing"]

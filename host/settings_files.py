@@ -7,10 +7,10 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from dray.atomic_files import write_file
 from dray.errors import FailedPrecondition
 from dray.host.layout import Layout
-from dray.toml_text import decode_toml, parse_toml
+from dray.utils.atomic_files import write_file
+from dray.utils.toml_text import decode_toml, parse_toml
 
 __all__ = ["drop_variables", "unit_variables", "write_settings"]
 

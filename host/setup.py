@@ -18,9 +18,9 @@ from dray.access.ca_rotation import CaBundle
 from dray.access.identity import Identity, IdentityKind
 from dray.access.token import Token
 from dray.addresses import HostPort
-from dray.atomic_files import write_file
 from dray.client import Client
 from dray.client.joining import JoinResult, join_with_token
+from dray.cluster.ports import API_PORT
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, Unavailable
 from dray.host.layout import Layout
 from dray.host.legacy_membership import LegacyNode, check_can_migrate, read_legacy_scheduler
@@ -37,8 +37,8 @@ from dray.host.store.members import (
 from dray.host.store.settings import read_member_identity, store_settings
 from dray.host.supervision.services import Services
 from dray.model import NodeCondition
-from dray.ports import API_PORT
 from dray.tls import Tls
+from dray.utils.atomic_files import write_file
 from dray.views import ManagerKeys, TokenKind
 
 if TYPE_CHECKING:

@@ -18,10 +18,10 @@ from dray.access.files import write_certificate
 from dray.access.identity import SERVER_NAME, Identity, IdentityKind
 from dray.access.token import Token
 from dray.addresses import HostPort
-from dray.atomic_files import write_file
 from dray.client import Client, ClientLimits
 from dray.client.joining import join_with_token
 from dray.clock import SystemClock
+from dray.cluster.ports import API_PORT, STORE_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.checks import default_address, report, run_preflight_checks
 from dray.host.layout import Layout
@@ -37,8 +37,8 @@ from dray.host.store.settings import store_settings
 from dray.host.supervision.services import ForegroundServices, Services
 from dray.model import NodeCondition
 from dray.node.agent.disk.data_directory import load_or_create_node_id
-from dray.ports import API_PORT, STORE_PORT
 from dray.tls import Tls
+from dray.utils.atomic_files import write_file
 from dray.views import TokenKind
 
 __all__ = ["HostOptions", "SetupSteps"]

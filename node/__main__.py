@@ -7,11 +7,11 @@ import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from dray.daemon.heaps import limit_heaps, trim_heaps
+from dray.daemon.log import configure, get_logger
+from dray.daemon.tasks import run_until_signal
 from dray.errors import InvalidRequest
-from dray.heaps import limit_heaps, trim_heaps
-from dray.log import configure, get_logger
 from dray.node.settings import NodeSettings
-from dray.tasks import run_until_signal
 
 if TYPE_CHECKING:
     from dray.node.server import Server

@@ -16,11 +16,11 @@ from pathlib import Path
 from typing import Final
 
 from dray.addresses import HostPort
-from dray.atomic_files import write_file
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.local_addresses import is_local_address
-from dray.log import Logger
+from dray.machine.local_addresses import is_local_address
+from dray.utils.atomic_files import write_file
 
 __all__ = ["COPY_HINT", "CloneCheck", "Host", "copy_problem", "read_host", "write_host"]
 

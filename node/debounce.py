@@ -10,9 +10,9 @@ from __future__ import annotations
 from typing import Final
 
 from dray.clock import Clock
+from dray.daemon.tasks import first_of
 from dray.model import FactView
 from dray.node.interfaces import ViewSource
-from dray.tasks import first_of
 
 __all__ = ["DebouncedViews"]
 

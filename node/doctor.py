@@ -10,13 +10,14 @@ from pathlib import Path
 from typing import TextIO
 
 from dray.clock import SystemClock
+from dray.cluster.etcd_directories import OWN_FOLDER
 from dray.errors import DrayError, FailedPrecondition
-from dray.etcd_folders import OWN_FOLDER
 from dray.machine.restart_settings import (
     has_engine_settings,
     is_forwarding_persistent,
     restart_problems,
 )
+from dray.machine.superseded import read_superseded
 from dray.node.agent.disk.data_directory import Disk
 from dray.node.certificate.doctor import certificate_problems
 from dray.node.clones import COPY_HINT, copy_problem, read_host
@@ -34,7 +35,6 @@ from dray.node.network.linux import kernel
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.peer_paths import reduced_mtus
 from dray.node.settings import NodeSettings
-from dray.superseded import read_superseded
 
 __all__ = ["Examination", "check_host", "diagnose", "report", "shell_command"]
 

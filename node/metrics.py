@@ -16,6 +16,7 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
+from dray.daemon.tasks import LoopStatus
 from dray.model import (
     DURATIONS_S,
     AttemptState,
@@ -26,7 +27,6 @@ from dray.model import (
 )
 from dray.node.agent.core.task import TaskState
 from dray.node.dns.core.config import ServerCounts
-from dray.tasks import LoopStatus
 
 __all__ = ["NodeMetrics"]
 

@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
+from dray.daemon.tasks import first_of
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.model import FactView
 from dray.node.interfaces import NetworkConfig, ViewSource
-from dray.tasks import first_of
 
 __all__ = ["NetworkReconciler"]
 

@@ -13,10 +13,10 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from dray.atomic_files import write_file
+from dray.cluster.node_messages import Rejoin
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
-from dray.node_messages import Rejoin
+from dray.utils.atomic_files import write_file
 
 __all__ = ["command", "rejoin"]
 

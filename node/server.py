@@ -20,10 +20,12 @@ from typing import TYPE_CHECKING
 from dray import __version__
 from dray.addresses import HostPort
 from dray.clock import Clock, SystemClock, sleep_in_step
+from dray.cluster.etcd_directories import OWN_FOLDER
+from dray.cluster.ports import PEER_PORT, STORE_PORT
+from dray.daemon.log import Logger
+from dray.daemon.metrics_server import MetricsServer
+from dray.daemon.tasks import STOP_GRACE_S, Supervisor, first_of
 from dray.errors import DrayError, FailedPrecondition
-from dray.etcd_folders import OWN_FOLDER
-from dray.log import Logger
-from dray.metrics_server import MetricsServer
 from dray.model import (
     ContentRef,
     FactView,
@@ -81,8 +83,6 @@ from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.runtime.docker.logins import read_own_login
 from dray.node.runtime.interface import Runtime
 from dray.node.settings import NodeSettings
-from dray.ports import PEER_PORT, STORE_PORT
-from dray.tasks import STOP_GRACE_S, Supervisor, first_of
 
 if TYPE_CHECKING:  # its package would stay in the daemon's memory
     from prometheus_client.registry import Collector

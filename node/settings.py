@@ -9,10 +9,8 @@ from typing import Annotated, ClassVar, Self
 from pydantic import AfterValidator, Field, model_validator
 
 from dray.addresses import HostPort, is_ip
-from dray.errors import InvalidRequest
-from dray.names import check_label
-from dray.ports import GOSSIP_PORT
-from dray.settings import (
+from dray.cluster.ports import GOSSIP_PORT
+from dray.daemon.settings import (
     Address,
     AddressAndPort,
     AddressesAndPorts,
@@ -24,6 +22,8 @@ from dray.settings import (
     SizeBytes,
     relation_error,
 )
+from dray.errors import InvalidRequest
+from dray.names import check_label
 
 __all__ = ["NodeSettings"]
 

@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.clock import SystemClock
-from dray.heaps import limit_heaps, trim_heaps
-from dray.log import configure, get_logger
+from dray.daemon.heaps import limit_heaps, trim_heaps
+from dray.daemon.log import configure, get_logger
+from dray.daemon.tasks import run_until_signal
 from dray.scheduler.gc_tuning import tune_gc
 from dray.scheduler.settings import SchedulerSettings
-from dray.tasks import run_until_signal
 
 if TYPE_CHECKING:
     from dray.scheduler.server import Server

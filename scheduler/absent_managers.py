@@ -17,18 +17,18 @@ from pathlib import Path
 from typing import Final
 
 from dray.addresses import HostPort, parse_host_port
-from dray.atomic_files import write_file
 from dray.clock import Clock, sleep_in_step
+from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest
-from dray.local_addresses import is_local_address
-from dray.log import Logger
+from dray.machine.local_addresses import is_local_address
+from dray.machine.superseded import mark_superseded, read_superseded
 from dray.model import ClusterRecord, StoreRevision
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import CLUSTER
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import Mirror
-from dray.superseded import mark_superseded, read_superseded
+from dray.utils.atomic_files import write_file
 
 __all__ = ["AbsentManagers", "ManagerParts", "wait_for_address", "wait_while_superseded"]
 

@@ -21,11 +21,12 @@ import grpc
 from dray import __version__
 from dray.addresses import HostPort, is_ip, is_loopback, parse_service_url
 from dray.clock import Clock, SystemClock, sleep_in_step
+from dray.daemon.heaps import trim_heaps
+from dray.daemon.log import Logger
+from dray.daemon.metrics_server import MetricsServer
+from dray.daemon.tasks import Supervisor
 from dray.errors import DrayError, NotFound
-from dray.etcd_disk import full_etcd_disk
-from dray.heaps import trim_heaps
-from dray.log import Logger
-from dray.metrics_server import MetricsServer
+from dray.machine.etcd_disk import full_etcd_disk
 from dray.model import ClusterRecord, ContentRef, ServiceKey
 from dray.names import RandomIds
 from dray.scheduler.absent_managers import (
@@ -80,7 +81,6 @@ from dray.scheduler.store.etcd.member_sync import (
 from dray.scheduler.store.etcd.members import EtcdMembers
 from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import Mirror
-from dray.tasks import Supervisor
 from dray.tls import (
     Tls,
     TlsFiles,

@@ -10,10 +10,7 @@ from pydantic import Field, SecretStr, model_validator
 
 from dray.access.authority import CERTIFICATE_VALIDITY_S
 from dray.addresses import HostPort
-from dray.errors import InvalidRequest
-from dray.scheduler.planning.node_classes import node_classes
-from dray.scheduler.planning.placement import PlacementRules
-from dray.settings import (
+from dray.daemon.settings import (
     AddressAndPort,
     DaemonSettings,
     DurationS,
@@ -23,6 +20,9 @@ from dray.settings import (
     Urls,
     relation_error,
 )
+from dray.errors import InvalidRequest
+from dray.scheduler.planning.node_classes import node_classes
+from dray.scheduler.planning.placement import PlacementRules
 
 __all__ = ["SchedulerSettings"]
 

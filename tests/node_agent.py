@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 from dray.clock import SystemClock
+from dray.daemon.log import get_logger
 from dray.errors import Unavailable
-from dray.log import get_logger
 from dray.model import (
     Assignment,
     AttemptReport,

@@ -14,9 +14,9 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.node_messages import EvidenceReport, Hello, NodeConfig, Ping, Pong, Up, Welcome
 from dray.model import ClusterRecord, NodeCondition
 from dray.names import NodeId, SchedulerId
-from dray.node_messages import EvidenceReport, Hello, NodeConfig, Ping, Pong, Up, Welcome
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.core.sessions import (
     TICK_INTERVAL_S,

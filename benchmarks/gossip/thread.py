@@ -20,7 +20,7 @@ from collections.abc import Iterator
 import structlog
 
 from dray.addresses import HostPort
-from dray.log import get_logger
+from dray.daemon.log import get_logger
 from dray.names import ClusterId, NodeId, id_text
 from dray.node.gossip.core.config import Identity
 from dray.node.gossip.core.interface import Address

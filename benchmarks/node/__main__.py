@@ -19,7 +19,7 @@ from typing import Any
 
 from benchmarks.node import daemon, start
 from benchmarks.told import about
-from dray.log import LogLevel, configure
+from dray.daemon.log import LogLevel, configure
 
 
 def main() -> int:

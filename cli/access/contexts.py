@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from dray.addresses import ADDRESSES_MAX, parse_host_ports
-from dray.atomic_files import write_file
 from dray.cli.access.saved_context import SavedContext
 from dray.cli.exit_status import UsageError
 from dray.errors import DrayError, FailedPrecondition
+from dray.utils.atomic_files import write_file
 
 __all__ = ["Contexts", "check_name", "config_directory"]
 
@@ -199,7 +199,7 @@ def check_name(name: str) -> None:
 
 
 def _parse_context(name: str, path: Path, content: bytes) -> SavedContext:
-    from dray.toml_text import parse_toml
+    from dray.utils.toml_text import parse_toml
 
     try:
         values: dict[str, Any] = parse_toml(content)

@@ -11,8 +11,8 @@ from dray.access.authority import PublicKey
 from dray.access.token import Token
 from dray.addresses import HostPort, is_loopback
 from dray.clock import SystemClock
+from dray.cluster.ports import API_PORT
 from dray.errors import FailedPrecondition
-from dray.ports import API_PORT
 from dray.views import TokenKind
 
 if TYPE_CHECKING:

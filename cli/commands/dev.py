@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
-from dray.ports import API_PORT
+from dray.cluster.ports import API_PORT
 
 if TYPE_CHECKING:
     from dray.cli.dev import DevSettings

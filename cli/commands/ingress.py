@@ -17,7 +17,7 @@ from dray.cli.exit_status import ExitCode
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.ingress import Acme
+    from dray.cluster.ingress import Acme
 
 __all__ = ["add_arguments", "run"]
 
@@ -79,7 +79,7 @@ def _parse_acme_settings(args: argparse.Namespace) -> Acme:
         UsageError: The URL or the CA file is invalid.
     """
     from dray.cli.exit_status import UsageError
-    from dray.ingress import ACME_URL, Acme
+    from dray.cluster.ingress import ACME_URL, Acme
 
     url, authority = args.acme_url or ACME_URL, ""
     if not url.startswith("https://"):
@@ -102,7 +102,7 @@ async def _apply(args: argparse.Namespace, context: Context, acme: Acme) -> Exit
     from dray.cli.connection import connected, print_warnings
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
-    from dray.ingress import IMAGE, proxy_project
+    from dray.cluster.ingress import IMAGE, proxy_project
 
     async with connected(context) as client:
         if args.nodes:
@@ -125,8 +125,8 @@ async def _label_proxy_nodes(client: Client, names: frozenset[str]) -> None:
     Raises:
         NotFound: There is no node of that name; nothing was changed.
     """
+    from dray.cluster.ingress import NODE_LABEL
     from dray.errors import NotFound
-    from dray.ingress import NODE_LABEL
 
     records = [node.record for node in (await client.list_nodes()).nodes]
     if missing := sorted(names - {record.name for record in records}):
@@ -164,7 +164,7 @@ def _print_ca(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _disable(args: argparse.Namespace, context: Context) -> int:
     from dray.cli.commands import down
-    from dray.ingress import PROXY
+    from dray.cluster.ingress import PROXY
 
     args.services, args.project_name, args.volumes = [], PROXY.project, False
     return down.run(args, context)

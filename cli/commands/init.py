@@ -121,8 +121,8 @@ def save_admin(contexts: Contexts, made: CreatedCluster, name: str) -> None:
     """Save a context for the cluster's first admin on this host."""
     from dray.addresses import HostPort
     from dray.cli.access.saving import save_access
+    from dray.cluster.ports import API_PORT
     from dray.host.setup import ADMIN
-    from dray.ports import API_PORT
     from dray.views import Role, User
 
     save_access(

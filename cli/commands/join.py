@@ -75,12 +75,12 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.addresses import parse_host_port
     from dray.cli.access.token_input import read_token
     from dray.client.joining import wait_for_scheduler
+    from dray.cluster.ports import API_PORT
     from dray.errors import InvalidRequest
     from dray.host.clone_guard import refuse_if_clone
     from dray.host.layout import Layout
     from dray.host.legacy_membership import read_legacy_node
     from dray.host.setup import JoinedNode
-    from dray.ports import API_PORT
 
     try:
         address = parse_host_port(args.address, API_PORT)

@@ -39,8 +39,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.access.saving import fetch_user, save_access
     from dray.cli.access.token_input import read_token
     from dray.client.joining import join_with_token
+    from dray.cluster.ports import API_PORT
     from dray.errors import InvalidRequest
-    from dray.ports import API_PORT
 
     try:
         address = parse_host_port(args.address, API_PORT)

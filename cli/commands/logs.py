@@ -96,7 +96,7 @@ async def _show_access(args: argparse.Namespace, context: Context) -> ExitCode:
 
     from dray.cli.connection import connected
     from dray.cli.views.access_log import AccessPrinter
-    from dray.ingress import PROXY
+    from dray.cluster.ingress import PROXY
 
     async with connected(context) as client:
         routes = (await client.get_ingress()).routes

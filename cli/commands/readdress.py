@@ -49,11 +49,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import os
 
     from dray.addresses import HostPort, parse_host_port
+    from dray.cluster.ports import API_PORT
     from dray.errors import FailedPrecondition, InvalidRequest
     from dray.host.layout import Layout
     from dray.host.readdressing import Readdressing
     from dray.host.supervision.services import detect_services
-    from dray.ports import API_PORT
 
     if args.manager and args.alone:
         raise UsageError("--alone takes no address of another manager")

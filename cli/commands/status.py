@@ -36,8 +36,8 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.details import StatusView
     from dray.clock import SystemClock
+    from dray.cluster.ports import STORE_PORT
     from dray.errors import DeadlineExceeded, Unavailable
-    from dray.ports import STORE_PORT
 
     try:
         reply = ask(context, lambda client: client.get_status())

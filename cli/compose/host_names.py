@@ -25,7 +25,7 @@ Addresses: TypeAlias = Mapping[str, frozenset[str]]
 
 async def host_warnings(client: Client, services: Iterable[ServiceSpec]) -> list[tuple[str, str]]:
     """Return the services whose ingress routes cannot work yet, each with the reason."""
-    from dray.ingress import is_public
+    from dray.cluster.ingress import is_public
 
     hosts = {
         host: service.name

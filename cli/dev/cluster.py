@@ -16,11 +16,11 @@ from typing import Final
 from dray.addresses import HostPort
 from dray.cli.dev.children import STOP_TIMEOUT_S, Child, ChildSupervisor
 from dray.client import Client, ClientLimits
+from dray.cluster.ports import API_PORT, GOSSIP_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.processes import DRAY, take_lock
 from dray.model import NodeCondition
 from dray.names import dns_label
-from dray.ports import API_PORT, GOSSIP_PORT
 
 __all__ = ["DevCluster", "DevSettings"]
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.anonymous_volumes import parse_anonymous_key
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.images import copy_reference, full_name
 
 if TYPE_CHECKING:

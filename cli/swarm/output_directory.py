@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from dray.atomic_files import write_file
 from dray.cli.swarm.core.compose_files import StackFiles
 from dray.cli.swarm.core.plan import Plan
 from dray.compose import Loaded, LoadRequest, Rejected, load
@@ -16,6 +15,7 @@ from dray.compose.canonical.yaml_output import yaml_text
 from dray.errors import FailedPrecondition
 from dray.files import DiskFiles
 from dray.model import string_map
+from dray.utils.atomic_files import write_file
 
 __all__ = [
     "COMPOSE_NAME",

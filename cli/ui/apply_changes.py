@@ -36,9 +36,9 @@ from dray.cli.ui.core.changes import (
 from dray.cli.ui.core.usage import service_key
 from dray.cli.wait.drained import predict_drain_problems
 from dray.client import Write
+from dray.cluster.revisions import has_served
 from dray.errors import FailedPrecondition
 from dray.model import Availability
-from dray.revisions import has_served
 from dray.views import StorageRemoval
 
 if TYPE_CHECKING:

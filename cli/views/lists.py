@@ -20,8 +20,8 @@ from dray.cli.views.text import (
     reserved_texts,
     slots_text,
 )
+from dray.cluster.revisions import has_served
 from dray.images import short_digests
-from dray.revisions import has_served
 
 if TYPE_CHECKING:
     from dray.model import Event, ServiceRecord

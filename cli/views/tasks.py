@@ -15,7 +15,7 @@ from dray.cli.views.text import (
     ports_to_json,
     task_state,
 )
-from dray.crash_loops import restart_count
+from dray.cluster.crash_loops import restart_count
 from dray.images import short_digests
 
 if TYPE_CHECKING:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dray.anonymous_volumes import parse_anonymous_key
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.errors import DrayError
 from dray.model import Availability, SlotKey
 from dray.views import PlannedActionKind, SlotState

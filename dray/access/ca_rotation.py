@@ -28,8 +28,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from dray.access.authority import Authority, authority_ids
-from dray.atomic_files import write_file
 from dray.errors import InvalidRequest
+from dray.utils.atomic_files import write_file
 
 __all__ = ["CaBundle", "EtcdStartRecord", "cross_signed_chain", "endorsements", "trusted_ids"]
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dray.atomic_files import link_file, write_file
 from dray.errors import FailedPrecondition
 from dray.tls import Tls, TlsFiles
+from dray.utils.atomic_files import link_file, write_file
 
 __all__ = ["write_certificate"]
 

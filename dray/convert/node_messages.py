@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from typing import Final, get_args
 
 from dray.api.v1 import node_pb2
+from dray.cluster.node_messages import Down, Up
 from dray.convert.codec import Oneof, from_bytes, from_proto, parse, register, to_bytes
 from dray.convert.fields import LIST_ITEMS_MAX
-from dray.node_messages import Down, Up
 from dray.views import LogLine, LogLines
 
 __all__ = ["DOWN", "UP", "from_bytes", "log_lines_from_bytes", "log_lines_to_bytes", "to_bytes"]

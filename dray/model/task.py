@@ -156,7 +156,7 @@ class AttemptReport:
         restarts_total: How often a container of the task ended by itself and was restarted. 0 from
             older nodes.
         short_runs_s: Durations of its last consecutive short runs, oldest first
-            (`dray.crash_loops`). Empty: the last run was healthy, or the node is older.
+            (`dray.cluster.crash_loops`). Empty: the last run was healthy, or the node is older.
     """
 
     task_id: TaskId

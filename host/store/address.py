@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from dray.addresses import HostPort, parse_service_url
+from dray.cluster.ports import PEER_PORT, STORE_PORT
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.host.layout import Layout
 from dray.host.steps import SetupSteps
@@ -33,8 +34,7 @@ from dray.host.store.settings import (
     store_settings,
 )
 from dray.host.store.single_member import make_single_member
-from dray.ports import PEER_PORT, STORE_PORT
-from dray.superseded import read_superseded
+from dray.machine.superseded import read_superseded
 
 if TYPE_CHECKING:
     from dray.scheduler.store.etcd.members import EtcdMembers

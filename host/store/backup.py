@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from dray.addresses import parse_service_urls
-from dray.disk_space import free_bytes_min
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.host.layout import Layout
 from dray.host.store.encryption import EncryptingWriter, Secret
 from dray.host.store.settings import LOOPBACK, client_url
+from dray.machine.disk_space import free_bytes_min
 from dray.scheduler.store.etcd import snapshot as etcd
 
 __all__ = [

@@ -17,10 +17,10 @@ from cryptography.hazmat.primitives import serialization
 from dray.access.authority import CA_VALIDITY_S, PrivateKey, key_pem, new_key, validity_of
 from dray.access.ca_rotation import CaBundle, cross_signed_chain
 from dray.access.identity import Identity, IdentityKind
-from dray.atomic_files import write_file
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.host.layout import Layout
 from dray.host.store.settings import LOOPBACK
+from dray.utils.atomic_files import write_file
 
 __all__ = [
     "issue_store_certificate",

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from dray.addresses import HostPort
+from dray.cluster.ports import STORE_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.layout import Layout
 from dray.host.store.members import remove_member
 from dray.host.store.settings import client_url, read_member_identity
-from dray.ports import STORE_PORT
-from dray.superseded import read_superseded
+from dray.machine.superseded import read_superseded
 from dray.tls import Tls
 
 if TYPE_CHECKING:

@@ -19,7 +19,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from dray.atomic_files import write_file
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.host.layout import Layout
 from dray.host.store.backup import LENGTH_BYTES, key_files
@@ -28,6 +27,7 @@ from dray.host.store.encryption import Secret, decrypt_chunks
 from dray.host.store.generation import raise_generation, seen_generation
 from dray.host.store.members import keep_earlier_copy
 from dray.host.store.settings import peer_url, store_settings
+from dray.utils.atomic_files import write_file
 
 __all__ = ["RestoreResult", "restore", "restore_data"]
 

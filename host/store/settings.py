@@ -13,9 +13,9 @@ from typing import Any, Final
 import yaml
 
 from dray.addresses import HostPort, is_ip, parse_service_url
+from dray.cluster.ports import PEER_PORT, STORE_PORT
 from dray.errors import InvalidRequest
 from dray.host.layout import Layout
-from dray.ports import PEER_PORT, STORE_PORT
 
 __all__ = [
     "LOOPBACK",

@@ -17,8 +17,8 @@ from dray.errors import DrayError
 from dray.host.layout import Layout
 from dray.host.store.certificate import renew_store_certificate
 from dray.host.store.settings import read_member_identity, store_command
-from dray.local_addresses import is_local_address
-from dray.superseded import read_superseded
+from dray.machine.local_addresses import is_local_address
+from dray.machine.superseded import read_superseded
 
 __all__ = ["main"]
 

@@ -6,7 +6,7 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from dray.docker_sockets import ALL_CALLS, QUESTIONS
+from dray.cluster.docker_sockets import ALL_CALLS, QUESTIONS
 from dray.host.layout import Layout
 from dray.host.processes import DRAY
 

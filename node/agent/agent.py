@@ -10,8 +10,8 @@ from functools import partial
 from typing import Final, TypeVar
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, DrayError, PeerMisbehaved, Unavailable
-from dray.log import Logger
 from dray.model import (
     Assignment,
     AttemptState,

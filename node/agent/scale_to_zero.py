@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.model import AttemptState
 from dray.names import TaskId
 from dray.node.agent.core.task import BecameIdle, ConnectionArrived, TaskState

@@ -12,8 +12,9 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from dray.clock import Clock
+from dray.cluster.node_messages import GrantReply, GrantRequest
+from dray.daemon.log import Logger
 from dray.errors import DrayError, InvalidRequest
-from dray.log import Logger
 from dray.names import TaskId
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.grants import Grants
@@ -22,7 +23,6 @@ from dray.node.agent.tasks.task_table import Signal, TaskTable
 from dray.node.guard.guard import GuardedTask
 from dray.node.guard.process import STOP_GRACE_S
 from dray.node.runtime.core.signals import signal_number
-from dray.node_messages import GrantReply, GrantRequest
 
 __all__ = ["NoGuard", "SingletonGuard", "Singletons"]
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, Unavailable
-from dray.log import Logger
 from dray.names import ClusterId
 from dray.node.agent.tasks.task_table import Signal, TaskTable
 from dray.node.core.volumes import LABEL_VOLUME_CLUSTER, removable_volumes

@@ -8,9 +8,9 @@ from dataclasses import replace
 
 from dray.access.certificate_info import should_use_previous
 from dray.access.files import write_certificate
-from dray.atomic_files import write_file
 from dray.errors import FailedPrecondition
 from dray.tls import Tls, TlsFiles
+from dray.utils.atomic_files import write_file
 
 __all__ = ["Certificate"]
 

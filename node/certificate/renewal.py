@@ -14,8 +14,8 @@ from collections.abc import Awaitable, Callable
 
 from dray.access.certificate_info import Validity, authority_ids, signer_id, validity_of
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.model import FaultKind
 from dray.node.agent.faults import Faults
 from dray.node.certificate.core.dates import (

@@ -21,8 +21,8 @@ from typing import Final
 
 from dray.addresses import HostPort
 from dray.clock import Clock, sleep_in_step
+from dray.daemon.log import Logger
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
-from dray.log import Logger
 from dray.model import FactView, Fault, FaultKind, Member, ServiceKey
 from dray.node.dns.core.config import ServerConfig, ServerCounts
 from dray.node.dns.core.feed import DeltaEncoder, members_of

@@ -16,14 +16,14 @@ from typing import Final
 
 import h11
 
-from dray.atomic_files import write_file
 from dray.clock import Clock
+from dray.cluster.ingress import CONFIG, FOLDER, SOCKET
+from dray.cluster.node_messages import IngressConfig
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.http_client import Transport, send_request
-from dray.ingress import CONFIG, FOLDER, SOCKET
-from dray.log import Logger
 from dray.node.ingress.core.caddy import HOST_HEADER, caddy_config
-from dray.node_messages import IngressConfig
+from dray.utils.atomic_files import write_file
+from dray.utils.http_client import Transport, send_request
 
 __all__ = ["Proxy"]
 

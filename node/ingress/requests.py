@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from dray.clock import Clock, sleep_in_step
-from dray.ingress import FOLDER, REQUESTS
+from dray.cluster.ingress import FOLDER, REQUESTS
 from dray.model import FactView, RouteRequests, ServiceKey
 from dray.names import TaskId
 from dray.node.ingress.core.requests import RequestCounter

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from dray.clock import Clock
-from dray.log import Logger
+from dray.daemon.log import Logger
 from dray.model import Fault, FaultKind
 
 __all__ = ["NetworkFaults"]

@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Final
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, Unavailable
-from dray.log import Logger
 from dray.machine.core.ranges import static_conflicts
 from dray.machine.tools import CommandFailed
 from dray.model import (

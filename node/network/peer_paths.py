@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
+from dray.cluster.ports import TUNNEL_PORT
 from dray.node.interfaces import NetworkPeer
 from dray.node.network.core.ipam import gateway
 from dray.node.network.core.observed import ObservedNetwork
 from dray.node.network.core.steps import ENCAPSULATION_BYTES
 from dray.node.network.core.table.ruleset import TUNNEL
 from dray.node.network.linux.ping import SIZE_MIN, probe_path_mtus
-from dray.ports import TUNNEL_PORT
 
 __all__ = ["PeerPaths", "path_mtu_problem", "reduced_mtus"]
 

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from dray.clock import Clock
+from dray.daemon.tasks import first_of
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import FactView
 from dray.names import TaskId
@@ -22,7 +23,6 @@ from dray.node.network.faults import NetworkFaults
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.port_claims import Claims
 from dray.node.network.worker import Worker
-from dray.tasks import first_of
 
 __all__ = ["TableWriter"]
 

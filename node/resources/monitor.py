@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
-from dray.log import Logger
 from dray.model import FaultKind, NodeCapacity, NodeUsage, SlotKey, TaskUsage
 from dray.names import TaskId
 from dray.node.agent.faults import Faults

@@ -15,7 +15,7 @@ from typing import Final
 
 import psutil
 
-from dray.etcd_disk import is_etcd_disk_full
+from dray.machine.etcd_disk import is_etcd_disk_full
 from dray.node.resources.core.capacity import DiskReading, HostReading
 from dray.node.resources.core.mounts import network_mounts
 

@@ -14,8 +14,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import IO, Final
 
-from dray.disk_space import free_bytes_min
 from dray.errors import FailedPrecondition
+from dray.machine.disk_space import free_bytes_min
 
 __all__ = ["spool_chunks"]
 

@@ -11,8 +11,8 @@ from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from dray.daemon.log import Logger
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
-from dray.log import Logger
 from dray.model import is_in_engine
 from dray.names import ClusterId
 from dray.node.core.volumes import LABEL_VOLUME_PROJECT, volume_request

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from dray.access.authority import VerifiedCertificate, authority_ids, verify_issuer
 from dray.access.identity import Identity, IdentityKind
-from dray.docker_sockets import access_of
+from dray.cluster.docker_sockets import access_of
 from dray.errors import PermissionDenied
 from dray.names import NodeId, id_text
 from dray.scheduler.access.core.permissions import Caller

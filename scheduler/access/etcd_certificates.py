@@ -24,10 +24,9 @@ from dray.access.ca_rotation import (
     trusted_ids,
 )
 from dray.access.identity import SERVER_NAME, Identity, IdentityKind
-from dray.atomic_files import write_file
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError, InvalidRequest, Unavailable
-from dray.log import Logger
 from dray.names import SchedulerId
 from dray.scheduler.access.certificates import decrypt_ca
 from dray.scheduler.access.core.etcd_ca_rotation import (
@@ -41,6 +40,7 @@ from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import Mirror
 from dray.scheduler.store.registration import update_scheduler_record
 from dray.tls import Tls, TlsFiles
+from dray.utils.atomic_files import write_file
 
 __all__ = ["EtcdCertificateSync", "stop_etcd"]
 

@@ -7,10 +7,9 @@ import dataclasses
 from pathlib import Path
 from typing import Final
 
-from dray.atomic_files import write_file
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError, Unavailable
-from dray.log import Logger
 from dray.model import StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.access.core.secrets_keys import resolve_keys
@@ -20,6 +19,7 @@ from dray.scheduler.store.core.keys import SEALING
 from dray.scheduler.store.core.records import SealingRecord
 from dray.scheduler.store.interface import Compare, CompareField, Put, Store, Txn
 from dray.scheduler.store.mirror import Mirror
+from dray.utils.atomic_files import write_file
 
 __all__ = ["SecretsKeys"]
 

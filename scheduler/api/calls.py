@@ -26,6 +26,7 @@ from dray.convert import (
     error_to_proto,
     to_proto,
 )
+from dray.daemon.log import CanonicalLine, canonical_line
 from dray.errors import (
     AmbiguousWrite,
     DeadlineExceeded,
@@ -38,7 +39,6 @@ from dray.errors import (
     ResourceExhausted,
     Unavailable,
 )
-from dray.log import CanonicalLine, canonical_line
 from dray.names import ID_BYTES, id_bytes, id_text
 from dray.scheduler.access.core.permissions import Caller, authorize
 from dray.scheduler.api.context import (

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import FailedPrecondition
-from dray.log import Logger
 from dray.names import IdFactory, SchedulerId
 from dray.scheduler.access.callers import Callers
 from dray.scheduler.access.certificates import Certificates

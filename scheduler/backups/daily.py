@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.names import SchedulerId
 from dray.scheduler.backups.core import BackupState, is_due, stagger_index
 from dray.scheduler.commands import run_and_get_error

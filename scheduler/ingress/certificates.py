@@ -14,9 +14,9 @@ from typing import Final
 
 from dray.access.authority import Authority, PrivateKey, key_pem, new_key
 from dray.clock import Clock, sleep_in_step
+from dray.cluster.ingress import Acme
+from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, Unavailable
-from dray.ingress import Acme
-from dray.log import Logger
 from dray.model import ContentRef
 from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.ingress.challenge_probe import find_unready_proxies

@@ -9,7 +9,7 @@ from typing import Final
 
 import h11
 
-from dray.http_client import Transport, send_request
+from dray.utils.http_client import Transport, send_request
 
 __all__ = ["CHALLENGE_PATH", "find_unready_proxies"]
 

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from typing import Final
 
 from dray.clock import Clock, sleep_in_step
+from dray.cluster.ingress import PROXY, logs_requests
+from dray.cluster.node_messages import IngressConfig
+from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition
-from dray.ingress import PROXY, logs_requests
-from dray.log import Logger
 from dray.names import NodeId
-from dray.node_messages import IngressConfig
 from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.ingress.core.routes import (
     certificates_that_fit,

@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
 
+from dray.daemon.log import Logger
 from dray.errors import FailedPrecondition
-from dray.log import Logger
 from dray.scheduler.commands import run_and_get_error
 
 __all__ = ["DnsRecords"]

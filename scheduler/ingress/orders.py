@@ -28,8 +28,8 @@ from requests.adapters import HTTPAdapter
 from dray import __version__
 from dray.access.authority import PrivateKey, key_pem, new_key
 from dray.clock import Clock
+from dray.cluster.ingress import Acme
 from dray.errors import DeadlineExceeded, FailedPrecondition
-from dray.ingress import Acme
 from dray.scheduler.ingress.dns_records import DnsRecords
 from dray.scheduler.ingress.pem import CertificateAndKey, certificate_request
 

@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.model import StoreRevision
 from dray.scheduler.store.core.keys import Kind, parse_key, prefix_of, project_key, vip_key
 from dray.scheduler.store.core.snapshot import Snapshot

@@ -12,8 +12,8 @@ from collections import deque
 from typing import Final
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.model import StoreRevision
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.store.interface import Store, StoreStatus

@@ -11,9 +11,9 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from dray.clock import Clock
+from dray.cluster.node_messages import AssignmentPush
 from dray.model import Assignment, ServiceKey
 from dray.names import NodeId
-from dray.node_messages import AssignmentPush
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey, differing_keys

@@ -15,9 +15,9 @@ from typing import Final, TypeAlias
 import h11
 
 from dray.clock import Clock
+from dray.cluster.node_messages import OpenRelay
 from dray.errors import DrayError
 from dray.model import Autoscale, QueueTarget, ServiceKey
-from dray.node_messages import OpenRelay
 from dray.scheduler.api.core.interfaces import RelayBroker
 from dray.scheduler.leader.prometheus import ServingTaskLookup, query_prometheus
 from dray.scheduler.planning.reconcile import AssignedTask

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Final
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.model import EventKind, EventLevel
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.api.core.interfaces import LeaderState

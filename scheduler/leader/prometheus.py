@@ -13,13 +13,13 @@ from functools import cache
 from typing import Final
 from urllib.parse import SplitResult, quote, urlsplit
 
-from dray.http_client import Transport, send_request
+from dray.cluster.node_messages import OpenRelay
 from dray.model import PrometheusTarget
-from dray.node_messages import OpenRelay
 from dray.scheduler.api.core.interfaces import RelayBroker
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.scaling.host_allowlist import is_host_allowed
 from dray.scheduler.planning.scaling.metric_values import MetricValue, parse_prometheus_response
+from dray.utils.http_client import Transport, send_request
 from dray.views import PortTarget, TaskTarget
 
 __all__ = ["ServingTaskLookup", "query_prometheus"]

@@ -8,8 +8,8 @@ from concurrent.futures import Executor
 from typing import Final
 
 from dray.clock import Clock, sleep_in_step
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.names import IdFactory
 from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.leader.event_commit import commit_with_events

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from dray.clock import Clock, sleep_in_step
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.scheduler.access.certificates import reencrypt_cas
 from dray.scheduler.access.core.secrets_keys import (
     activate_newest_key,

@@ -17,8 +17,9 @@ from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
 from dray.clock import Clock
+from dray.daemon.log import CanonicalLine, Logger, canonical_line
+from dray.daemon.tasks import first_of
 from dray.errors import AmbiguousWrite, DrayError
-from dray.log import CanonicalLine, Logger, canonical_line
 from dray.model import Assignment, SlotKey, StoreRevision
 from dray.names import IdFactory
 from dray.retry import Backoff
@@ -76,7 +77,6 @@ from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Committed, Conflict, Put, Store, Txn
 from dray.scheduler.store.mirror import Mirror
-from dray.tasks import first_of
 from dray.views import RoundStatus
 
 __all__ = ["DEBOUNCE_S", "FULL_ROUND_INTERVAL_S", "SchedulingLoop"]

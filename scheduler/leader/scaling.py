@@ -13,8 +13,8 @@ from functools import partial
 from typing import Final
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.model import ServiceKey, ServiceModeKind, ServiceRecord, StoreRevision
 from dray.scheduler.api.core.interfaces import LeaderState, RelayBroker
 from dray.scheduler.leader.election.driver import LeaderTerm

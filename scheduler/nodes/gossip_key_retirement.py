@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Final
 
 from dray.clock import Clock, sleep_in_step
+from dray.daemon.log import Logger
 from dray.errors import DrayError, Unavailable
-from dray.log import Logger
 from dray.model import NodeCondition
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.store.core.codec import encode

@@ -7,9 +7,9 @@ import contextlib
 from collections.abc import AsyncGenerator, Iterable
 from typing import Final
 
+from dray.cluster.node_messages import OpenRelay
 from dray.errors import DrayError, ErrorCode, NotFound, PeerMisbehaved, Unavailable
 from dray.names import NodeId
-from dray.node_messages import OpenRelay
 from dray.scheduler.api.core.interfaces import RelayBroker
 from dray.views import ImageLookup
 

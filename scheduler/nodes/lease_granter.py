@@ -11,9 +11,9 @@ import asyncio
 from typing import Final, Protocol
 
 from dray.clock import Clock
+from dray.cluster.node_messages import GrantReply, GrantRequest
 from dray.errors import DrayError
 from dray.names import NodeId
-from dray.node_messages import GrantReply, GrantRequest
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.core.singleton_leases import SingletonLeaseTable
 from dray.scheduler.store.interface import Committed, Compare, Store, Txn

@@ -7,10 +7,10 @@ from typing import Final
 
 from dray.addresses import parse_host_port
 from dray.clock import Clock, sleep_in_step
+from dray.cluster.node_messages import Rejoin
+from dray.daemon.log import Logger
 from dray.errors import DrayError, Unavailable
-from dray.log import Logger
 from dray.names import NodeId
-from dray.node_messages import Rejoin
 from dray.scheduler.nodes.roles import scheduler_hosts
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.store.core.keys import MOVING

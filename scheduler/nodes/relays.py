@@ -16,10 +16,10 @@ import grpc
 
 from dray.api.v1 import node_pb2, stream_pb2
 from dray.clock import Clock
+from dray.cluster.node_messages import OpenRelay, PullProgress
 from dray.convert import error_from_proto, from_proto, to_proto
 from dray.errors import PermissionDenied, ResourceExhausted, Unavailable
 from dray.names import ID_BYTES, NodeId, id_text
-from dray.node_messages import OpenRelay, PullProgress
 from dray.scheduler.api.core.interfaces import RelayInput, RelayOutput
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.views import (

@@ -13,8 +13,8 @@ from typing import Final
 
 from dray.addresses import is_ip, parse_host_port
 from dray.clock import Clock, sleep_in_step
+from dray.daemon.log import Logger
 from dray.errors import DrayError, InvalidRequest, Unavailable
-from dray.log import Logger
 from dray.model import NodeRecord, StoreRevision
 from dray.names import NodeId
 from dray.scheduler.nodes.core.observations import Observations

@@ -17,12 +17,13 @@ from urllib.parse import unquote
 
 import grpc
 
-from dray import node_messages as m
 from dray.addresses import HostPort, parse_host_port
 from dray.api.v1 import node_pb2, node_pb2_grpc, state_pb2
 from dray.clock import Clock, sleep_in_step
+from dray.cluster import node_messages as m
 from dray.convert import WIRE_MINOR, from_proto, to_proto
 from dray.convert.node_messages import DOWN, UP
+from dray.daemon.log import Logger
 from dray.errors import (
     AmbiguousWrite,
     DrayError,
@@ -31,7 +32,6 @@ from dray.errors import (
     PermissionDenied,
     Unavailable,
 )
-from dray.log import Logger
 from dray.model import (
     ContentRef,
     Epoch,

@@ -13,11 +13,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.clock import Clock, sleep_in_step
-from dray.errors import Unavailable
-from dray.log import Logger
-from dray.model import Epoch
-from dray.names import NodeId, TaskId
-from dray.node_messages import (
+from dray.cluster.node_messages import (
     AssignmentPush,
     Down,
     EvidenceReport,
@@ -36,6 +32,11 @@ from dray.node_messages import (
     Up,
     Welcome,
 )
+from dray.daemon.log import Logger
+from dray.daemon.tasks import first_of
+from dray.errors import Unavailable
+from dray.model import Epoch
+from dray.names import NodeId, TaskId
 from dray.scheduler.nodes.core.observations import ConditionChange, Observations
 from dray.scheduler.nodes.core.outbox import Outbox
 from dray.scheduler.nodes.core.sessions import (
@@ -56,7 +57,6 @@ from dray.scheduler.nodes.core.sessions import (
 )
 from dray.scheduler.nodes.core.traffic import TrafficRates
 from dray.scheduler.nodes.lease_granter import SingletonLeaseGranter
-from dray.tasks import first_of
 
 __all__ = ["CHANGES_KEPT_MAX", "Link", "NodeStreams"]
 

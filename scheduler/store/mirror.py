@@ -19,8 +19,8 @@ from dataclasses import replace
 from typing import Final
 
 from dray.clock import Clock, sleep_in_step
+from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
-from dray.log import Logger
 from dray.model import Assignment, StoreRevision
 from dray.retry import Backoff
 from dray.scheduler.store.core.keys import MOVED, ROOT, Kind, ParsedKey

@@ -11,9 +11,9 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from dray.cluster.ports import PEER_PORT, STORE_PORT
 from dray.host.layout import Layout
 from dray.host.supervision.daemons import daemons_of
-from dray.ports import PEER_PORT, STORE_PORT
 from tests.e2e.cluster import Cluster, running
 from tests.e2e.machines import machines
 from tests.lab import Host, Lab

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
+from dray.cluster.ports import API_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT
 from dray.node.settings import NodeSettings
-from dray.ports import API_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT
 from tests.house import tree
 from tests.machines.quickstart import Where, one_machine, three_machines, tokens, with_token
 

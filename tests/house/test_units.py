@@ -13,6 +13,8 @@ from typing import Final
 
 import pytest
 
+from dray.daemon.settings import DaemonSettings
+from dray.daemon.tasks import STOP_GRACE_S
 from dray.docker_api.serving import CONNECTIONS_MAX
 from dray.host.core.units import unit_text
 from dray.host.layout import Layout
@@ -20,8 +22,6 @@ from dray.host.supervision.daemons import daemons_of
 from dray.host.supervision.services import PACKAGED_UNITS
 from dray.node.settings import NodeSettings
 from dray.scheduler.settings import SchedulerSettings
-from dray.settings import DaemonSettings
-from dray.tasks import STOP_GRACE_S
 from tests.house import tree
 
 FOLDER: Final = tree.TOP / "packaging" / "systemd"

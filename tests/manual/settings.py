@@ -7,9 +7,9 @@ import re
 from typing import Final
 
 from dray.cli.settings import _IN_FILE, _VARIABLES, CliSettings
+from dray.daemon.settings import DaemonSettings
 from dray.node.settings import NodeSettings
 from dray.scheduler.settings import SchedulerSettings
-from dray.settings import DaemonSettings
 from tests.manual.markdown import table
 
 # Settings without a default, so that the others can be read.

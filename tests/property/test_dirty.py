@@ -27,7 +27,7 @@ from dray.scheduler.planning.round.node_columns import NodeColumns
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.steps import AddEdit, DropEdit, Step
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.sharded_map import ShardedMap
+from dray.utils.sharded_map import ShardedMap
 from tests.builders import (
     CLUSTER_ID,
     EPOCH,

@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from dray import __version__
+from dray.cluster.ports import TUNNEL_PORT
 from dray.docker_api.core.values import Json, timestamp
 from dray.model import ClusterRecord
 from dray.names import NodeId
-from dray.ports import TUNNEL_PORT
 from dray.views import Node
 
 __all__ = [

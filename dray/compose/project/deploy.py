@@ -6,6 +6,13 @@ import re
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.node_attributes import (
+    ENGINE_LABELS,
+    NODE_ATTRIBUTES,
+    NODE_LABELS,
+    attribute_name,
+    subnet_of,
+)
 from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     GLOBAL_KINDS,
@@ -21,13 +28,6 @@ from dray.model import (
     ServiceModeKind,
     UpdateOrder,
     UpdatePolicy,
-)
-from dray.node_attributes import (
-    ENGINE_LABELS,
-    NODE_ATTRIBUTES,
-    NODE_LABELS,
-    attribute_name,
-    subnet_of,
 )
 
 __all__ = ["endpoint_mode", "mode", "placement", "restart", "update"]

@@ -7,7 +7,7 @@ import posixpath
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
-from dray.anonymous_volumes import TASK_ID_LENGTH, AnonymousKey, parse_anonymous_key
+from dray.cluster.anonymous_volumes import TASK_ID_LENGTH, AnonymousKey, parse_anonymous_key
 from dray.model import ContainerSpec, Mount, MountKind, string_map
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.core.volumes import (

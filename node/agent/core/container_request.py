@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.docker_sockets import reaches_docker
+from dray.cluster.docker_sockets import reaches_docker
 from dray.images import registry_of
 from dray.model import (
     NO_EPOCH,

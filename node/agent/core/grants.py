@@ -11,9 +11,9 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final
 
+from dray.cluster.node_messages import GRANT_S, GrantClaim, GrantReply, GrantRequest
 from dray.model import SlotKey
 from dray.names import TaskId
-from dray.node_messages import GRANT_S, GrantClaim, GrantReply, GrantRequest
 
 __all__ = ["Claim", "Grants"]
 

@@ -27,7 +27,7 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final, TypeAlias
 
-from dray.crash_loops import record_run
+from dray.cluster.crash_loops import record_run
 from dray.model import (
     ASLEEP_UNTIL_UNIX_S,
     TERMINAL_ATTEMPT_STATES,
@@ -327,7 +327,7 @@ class TaskState:
         deadline_at_s: When starting has taken too long, monotonic; None: no limit now.
         remark: Settings that the machine does not support; empty: none.
         restarts_total: How often a container ended by itself and was restarted.
-        short_runs_s: How long the last containers ran that ended early (`dray.crash_loops`).
+        short_runs_s: Run times of the last containers that exited early; see `crash_loops`.
     """
 
     task_id: TaskId

@@ -7,8 +7,8 @@ import os
 from pathlib import Path
 from typing import Final
 
-from dray.atomic_files import write_file
 from dray.errors import FailedPrecondition
+from dray.utils.atomic_files import write_file
 
 __all__ = ["FILE_BYTES_MAX", "lock_directory", "make_directory", "read_file", "write_file"]
 

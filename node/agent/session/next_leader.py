@@ -16,10 +16,10 @@ from typing import Final
 
 from dray.addresses import HostPort
 from dray.clock import Clock
+from dray.daemon.tasks import first_of
 from dray.model import Member, MemberState, ReachKind
 from dray.node.interfaces import Discovery
 from dray.retry import Backoff
-from dray.tasks import first_of
 
 __all__ = ["is_host_silent", "next_leader"]
 

@@ -18,7 +18,9 @@ import grpc
 from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc, stream_pb2
 from dray.clock import Clock
+from dray.cluster.node_messages import MembersQuery, OpenRelay
 from dray.convert import CHUNK_BYTES_MAX, error_to_proto, from_proto, to_proto
+from dray.daemon.log import Logger
 from dray.errors import (
     DrayError,
     FailedPrecondition,
@@ -27,7 +29,6 @@ from dray.errors import (
     Unavailable,
     Unimplemented,
 )
-from dray.log import Logger
 from dray.model import AttemptState, Member
 from dray.names import id_bytes
 from dray.node.agent.agent import Agent
@@ -53,7 +54,6 @@ from dray.node.runtime.interface import (
 )
 from dray.node.volumes.spool import spool_chunks
 from dray.node.volumes.transfers import VolumeTransfers
-from dray.node_messages import MembersQuery, OpenRelay
 from dray.tls import client_channel
 from dray.views import (
     CopyOptions,

@@ -13,6 +13,18 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, Protocol
 
 from dray.clock import Clock, sleep_in_step
+from dray.cluster.node_messages import (
+    AttemptReports,
+    EvidenceReport,
+    FaultReport,
+    NodeVolume,
+    OrphanReport,
+    PullProgress,
+    RequestReport,
+    Up,
+    UsageReport,
+    VolumeReport,
+)
 from dray.errors import DeadlineExceeded, Unavailable
 from dray.model import AttemptReport, NodeCapacity, NodeUsage, RouteRequests, TaskUsage
 from dray.names import TaskId
@@ -27,18 +39,6 @@ from dray.node.core.volumes import (
 from dray.node.interfaces import Discovery
 from dray.node.runtime import interface as runtime_interface
 from dray.node.runtime.interface import Runtime, Volume
-from dray.node_messages import (
-    AttemptReports,
-    EvidenceReport,
-    FaultReport,
-    NodeVolume,
-    OrphanReport,
-    PullProgress,
-    RequestReport,
-    Up,
-    UsageReport,
-    VolumeReport,
-)
 from dray.views import Orphan
 
 __all__ = ["Reports", "Send", "UsageSource", "progress_of"]

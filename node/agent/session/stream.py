@@ -18,14 +18,37 @@ from typing import Any, Final, TypeVar
 
 import grpc
 
-from dray import node_messages
 from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc, state_pb2
 from dray.clock import Clock
+from dray.cluster import node_messages
+from dray.cluster.node_messages import (
+    AssignmentPush,
+    AssignmentResult,
+    Down,
+    Goodbye,
+    GoodbyeKind,
+    GrantReply,
+    Hello,
+    IngressConfig,
+    NotLeader,
+    Ping,
+    Pong,
+    Refused,
+    RefusedReason,
+    Rejoin,
+    RemoveOrphans,
+    RemoveVolumes,
+    Resync,
+    SpecPush,
+    Up,
+    Welcome,
+)
 from dray.convert import WIRE_MINOR, from_proto, to_proto
 from dray.convert.node_messages import DOWN, UP
+from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, DrayError, InvalidRequest, PeerMisbehaved, Unavailable
-from dray.log import Logger
+from dray.machine.superseded import read_superseded
 from dray.model import (
     TERMINAL_ATTEMPT_STATES,
     ClusterRecord,
@@ -48,30 +71,7 @@ from dray.node.agent.tasks.contents import Content
 from dray.node.certificate.files import Certificate
 from dray.node.interfaces import Discovery
 from dray.node.resources.core.clock_check import ClockCheck
-from dray.node_messages import (
-    AssignmentPush,
-    AssignmentResult,
-    Down,
-    Goodbye,
-    GoodbyeKind,
-    GrantReply,
-    Hello,
-    IngressConfig,
-    NotLeader,
-    Ping,
-    Pong,
-    Refused,
-    RefusedReason,
-    Rejoin,
-    RemoveOrphans,
-    RemoveVolumes,
-    Resync,
-    SpecPush,
-    Up,
-    Welcome,
-)
 from dray.retry import Backoff
-from dray.superseded import read_superseded
 from dray.tls import client_channel
 
 __all__ = ["GOODBYE_WAIT_S", "Session", "SessionParts", "SessionSettings"]

@@ -7,7 +7,13 @@ import stat
 from dataclasses import dataclass
 from pathlib import Path
 
-from dray.docker_sockets import ALL_CALLS, QUESTIONS, ClusterSockets, access_of, with_cluster
+from dray.cluster.docker_sockets import (
+    ALL_CALLS,
+    QUESTIONS,
+    ClusterSockets,
+    access_of,
+    with_cluster,
+)
 from dray.errors import Unavailable
 from dray.model import ContainerSpec, Mount
 

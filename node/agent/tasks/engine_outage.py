@@ -11,13 +11,13 @@ from collections.abc import Callable, Set
 from typing import Final
 
 from dray.clock import Clock
+from dray.cluster.node_messages import REBOOTED_REASON
 from dray.errors import DrayError
 from dray.model import AttemptState, Health
 from dray.names import TaskId
 from dray.node.agent.core.task import ContainerStopped
 from dray.node.agent.tasks.task_table import Correction, Signal, TaskTable
 from dray.node.runtime.interface import Runtime
-from dray.node_messages import REBOOTED_REASON
 
 __all__ = ["EngineOutage"]
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from dray.clock import Clock
+from dray.daemon.tasks import fail_if_abandoned
 from dray.errors import DrayError, InternalError
 from dray.model import AttemptState
 from dray.names import TaskId
@@ -27,7 +28,6 @@ from dray.node.agent.core.task import (
 from dray.node.agent.tasks.task_steps import Steps
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import PullProgress, Refusal, Refused
-from dray.tasks import fail_if_abandoned
 
 __all__ = ["TaskContext", "TaskRunner"]
 

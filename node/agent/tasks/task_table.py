@@ -17,8 +17,8 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.model import AttemptReport, AttemptState, Health, RestartPolicy, ServiceKey
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks

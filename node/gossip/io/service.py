@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from dray.addresses import HostPort
+from dray.daemon.log import Logger
 from dray.errors import DrayError, InternalError
-from dray.log import Logger
 from dray.model import (
     FactView,
     FaultKind,

@@ -14,12 +14,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
-from dray.ingress import REQUESTS, SOCKET
+from dray.cluster.ingress import REQUESTS, SOCKET
+from dray.cluster.node_messages import IngressConfig, IngressTarget
 from dray.model import IngressRoute, IngressScheme
 from dray.names import dns_label
 from dray.node.dns.core.names import TASKS, ZONE
 from dray.node.ingress.core.requests import SAMPLE_EVERY, SAMPLED_FROM, route_tag
-from dray.node_messages import IngressConfig, IngressTarget
 
 __all__ = ["HOST_HEADER", "caddy_config"]
 

@@ -13,9 +13,9 @@ from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final
 
+from dray.cluster.node_messages import IngressTarget
 from dray.model import DURATIONS_S, RouteRequests, ServiceKey
 from dray.names import TaskId
-from dray.node_messages import IngressTarget
 
 __all__ = ["ENTRIES_MAX", "SAMPLED_FROM", "SAMPLE_EVERY", "RequestCounter", "route_tag"]
 

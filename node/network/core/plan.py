@@ -19,6 +19,7 @@ from dataclasses import dataclass, replace
 from types import MappingProxyType
 from typing import Final
 
+from dray.cluster.ports import TUNNEL_PORT
 from dray.machine.core.ranges import HostRoute, range_conflicts
 from dray.names import DOCKER_NETWORK
 from dray.node.interfaces import NetworkConfig
@@ -33,7 +34,6 @@ from dray.node.network.core.observed import (
 from dray.node.network.core.steps import ENCAPSULATION_BYTES, Step, StepKind
 from dray.node.network.core.table.isolation import derive_mac_address
 from dray.node.network.core.table.ruleset import BRIDGE, TUNNEL, Layout
-from dray.ports import TUNNEL_PORT
 
 __all__ = [
     "ENCAPSULATION_BYTES",

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Final
 
+from dray.cluster.ports import TUNNEL_PORT
 from dray.machine.admin_firewall import active_tools
 from dray.machine.core.firewall_rules import default_drop_chains, open_ports_command
 from dray.machine.tools import run_tool
@@ -23,7 +24,6 @@ from dray.node.network.core.table.ruleset import BRIDGE, TUNNEL, Layout
 from dray.node.network.doctor.container_probe import ContainerProbeResult, probe_as_container
 from dray.node.network.linux.ping import SIZE_MIN, probe_path_mtus
 from dray.node.network.peer_paths import path_mtu_problem
-from dray.ports import TUNNEL_PORT
 
 __all__ = ["Connectivity", "connectivity_problems", "probe_connectivity"]
 

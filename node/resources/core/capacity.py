@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from dray.disk_space import free_bytes_min
+from dray.machine.disk_space import free_bytes_min
 from dray.model import FaultKind, Gpu, NetworkMount, NodeCapacity, NodeUsage
 
 __all__ = [

@@ -32,7 +32,7 @@ def read_own_login(registry: str) -> bytes:
     Raises:
         FailedPrecondition: The file is malformed, or the helper fails.
     """
-    from dray.registry_logins import credentials_of
+    from dray.access.registry_logins import credentials_of
 
     # systemd sets no HOME for a system service.
     environment = {"HOME": os.path.expanduser("~"), **os.environ}  # noqa: TID251 - Docker's

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.access.identity import Identity, IdentityKind
-from dray.docker_sockets import Access
+from dray.cluster.docker_sockets import Access
 from dray.errors import PermissionDenied
 from dray.views import Role, User
 

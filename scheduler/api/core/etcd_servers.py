@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from dray.addresses import is_ip, is_loopback
-from dray.etcd_folders import ETCD_FOLDER, OWN_FOLDER
+from dray.cluster.etcd_directories import ETCD_FOLDER, OWN_FOLDER
 from dray.model import FaultKind, NodeCondition
 from dray.scheduler.api.core.state import State
 from dray.scheduler.planning.reconcile import NodeObservation

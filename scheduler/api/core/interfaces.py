@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Protocol, TypeAlias
 
 from dray.addresses import HostPort
+from dray.cluster.node_messages import OpenRelay, PullProgress
 from dray.model import (
     AttemptReport,
     Epoch,
@@ -22,7 +23,6 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, TaskId
-from dray.node_messages import OpenRelay, PullProgress
 from dray.scheduler.nodes.core.traffic import TrafficRates
 from dray.scheduler.planning.reconcile import Observed, TaskIndex
 from dray.views import (

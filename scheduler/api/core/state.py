@@ -14,7 +14,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.crash_loops import is_looping, restart_count, stable_after_s
+from dray.cluster.crash_loops import is_looping, restart_count, stable_after_s
+from dray.cluster.node_messages import REBOOTED_REASON, PullProgress
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
@@ -39,7 +40,6 @@ from dray.model import (
     TaskUsage,
 )
 from dray.names import NodeId, TaskId
-from dray.node_messages import REBOOTED_REASON, PullProgress
 from dray.scheduler.api.core.canary import canary_message, canary_status, traffic_percent
 from dray.scheduler.api.core.drain_blockers import drain_blockers
 from dray.scheduler.api.core.interfaces import LeaderState

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dray.crash_loops import is_looping, stable_after_s
+from dray.cluster.crash_loops import is_looping, stable_after_s
 from dray.model import (
     AttemptReport,
     AttemptState,

@@ -6,9 +6,9 @@ import asyncio
 from typing import Final
 
 from dray.api.v1 import cluster_pb2
+from dray.cluster.node_messages import OpenRelay
 from dray.errors import DrayError, InvalidRequest
 from dray.model import ServiceKey
-from dray.node_messages import OpenRelay
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_service
 from dray.scheduler.api.core.state import State

@@ -6,10 +6,10 @@ import asyncio
 from typing import Final, TypeVar
 
 from dray.api.v1 import cluster_pb2
+from dray.cluster.node_messages import MembersQuery, OpenRelay
 from dray.convert import from_proto
 from dray.errors import DeadlineExceeded, InvalidRequest, PeerMisbehaved, Unavailable
 from dray.model import NodeRecord
-from dray.node_messages import MembersQuery, OpenRelay
 from dray.scheduler.api.context import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.api.core.lookup import find_node
 from dray.scheduler.api.core.state import State

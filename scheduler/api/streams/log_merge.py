@@ -14,10 +14,10 @@ from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from dray.cluster.node_messages import OpenRelay
 from dray.convert import from_proto
 from dray.errors import DrayError, InvalidRequest, NotLeader
 from dray.names import NodeId, is_run_of, run_name
-from dray.node_messages import OpenRelay
 from dray.scheduler.api.context import ApiEnvironment, StateProvider
 from dray.scheduler.api.core.lookup import find_project, find_service
 from dray.scheduler.api.core.state import State

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 import grpc
 
 from dray.api.v1 import cluster_pb2, stream_pb2, types_pb2
+from dray.cluster.node_messages import OpenRelay, PullProgress
 from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
 from dray.errors import (
     DrayError,
@@ -28,7 +29,6 @@ from dray.errors import (
 )
 from dray.images import LOOKUPS_MAX, is_reference, registry_of
 from dray.names import NodeId
-from dray.node_messages import OpenRelay, PullProgress
 from dray.scheduler.api.calls import RpcMiddleware, abort, forward, leader_error
 from dray.scheduler.api.contents import Contents
 from dray.scheduler.api.context import ApiEnvironment, StateProvider, response_header

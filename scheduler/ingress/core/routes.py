@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final, TypeVar
 
-from dray.ingress import PROXY, Acme, acme_of, is_public
+from dray.cluster.ingress import PROXY, Acme, acme_of, is_public
+from dray.cluster.node_messages import IngressCertificate, IngressTarget
 from dray.model import ContentKind, ContentRef, IngressRoute, IngressScheme, ServiceKey
-from dray.node_messages import IngressCertificate, IngressTarget
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RouteStatus

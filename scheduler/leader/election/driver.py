@@ -14,8 +14,8 @@ from typing import Final, TypeAlias, assert_never
 
 from dray.addresses import HostPort
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.model import NO_EPOCH, Epoch, StoreRevision
 from dray.names import NodeId, SchedulerId
 from dray.scheduler.leader.election.core import (

@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from dray.clock import Clock
+from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.log import Logger
 from dray.scheduler.leader.election.core import LeaseRenewed
 from dray.scheduler.store.interface import LeaseId, LeaseLost
 

@@ -17,6 +17,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dray.cluster.node_messages import Hello, Refused, RefusedReason
 from dray.errors import InvalidRequest
 from dray.model import (
     ClusterRecord,
@@ -27,7 +28,6 @@ from dray.model import (
     string_map,
 )
 from dray.names import NodeId, check_label
-from dray.node_messages import Hello, Refused, RefusedReason
 from dray.scheduler.nodes.core.subnets import subnet6_of, subnet_count, subnet_of
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
+from dray.cluster.node_messages import AssignmentPush
 from dray.model import (
     GLOBAL_KINDS,
     Assignment,
@@ -26,7 +27,6 @@ from dray.model import (
     keeps_data,
 )
 from dray.names import NodeId
-from dray.node_messages import AssignmentPush
 from dray.scheduler.planning.reconcile.data.volumes import is_local, volume_name_for_slot
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey

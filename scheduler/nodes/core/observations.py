@@ -15,22 +15,8 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dray.anonymous_volumes import parse_anonymous_key
-from dray.model import (
-    AttemptReport,
-    AttemptState,
-    Fault,
-    FaultKind,
-    NodeCondition,
-    NodeInfo,
-    NodeUsage,
-    ReachKind,
-    SlotKey,
-    TaskUsage,
-    WitnessEvidence,
-)
-from dray.names import NodeId, TaskId
-from dray.node_messages import (
+from dray.cluster.anonymous_volumes import parse_anonymous_key
+from dray.cluster.node_messages import (
     AssignmentResult,
     AttemptReports,
     EvidenceReport,
@@ -47,6 +33,20 @@ from dray.node_messages import (
     UsageReport,
     VolumeReport,
 )
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    Fault,
+    FaultKind,
+    NodeCondition,
+    NodeInfo,
+    NodeUsage,
+    ReachKind,
+    SlotKey,
+    TaskUsage,
+    WitnessEvidence,
+)
+from dray.names import NodeId, TaskId
 from dray.scheduler.nodes.core.attempt_times import shift_time, shift_times, to_leader_clock
 from dray.scheduler.nodes.core.conditions import (
     SILENT_WITNESSES_NEEDED,
@@ -61,7 +61,7 @@ from dray.scheduler.nodes.core.conditions import (
 from dray.scheduler.nodes.core.traffic import Traffic
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, Observed
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_MARGIN_S
-from dray.sharded_map import ShardedMap
+from dray.utils.sharded_map import ShardedMap
 from dray.views import Orphan
 
 __all__ = [

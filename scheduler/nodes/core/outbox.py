@@ -12,8 +12,7 @@ from collections import deque
 from dataclasses import replace
 from typing import Final
 
-from dray.model import ServiceKey, ServiceRevision, TaskSpecEntry
-from dray.node_messages import (
+from dray.cluster.node_messages import (
     AssignmentPush,
     Down,
     IngressConfig,
@@ -22,6 +21,7 @@ from dray.node_messages import (
     SpecPush,
     Welcome,
 )
+from dray.model import ServiceKey, ServiceRevision, TaskSpecEntry
 
 __all__ = ["PUSH_SPECS_MAX", "UNSENT_MESSAGES_MAX", "Outbox"]
 

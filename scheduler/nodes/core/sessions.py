@@ -23,8 +23,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, TypeAlias, assert_never
 
-from dray.names import NodeId
-from dray.node_messages import (
+from dray.cluster.node_messages import (
     AssignmentPush,
     AttemptReports,
     Down,
@@ -39,6 +38,7 @@ from dray.node_messages import (
     Up,
     Welcome,
 )
+from dray.names import NodeId
 from dray.scheduler.nodes.core.observations import ConditionChange, Observations
 
 __all__ = [

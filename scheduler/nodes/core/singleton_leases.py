@@ -16,9 +16,9 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import dataclass
 
+from dray.cluster.node_messages import Grant, GrantClaim, GrantReply, GrantRequest
 from dray.model import SlotKey
 from dray.names import NodeId, TaskId
-from dray.node_messages import Grant, GrantClaim, GrantReply, GrantRequest
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_MARGIN_S
 
 __all__ = ["SingletonLeaseTable"]

@@ -22,8 +22,8 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
 
+from dray.cluster.node_attributes import NODE_LABELS
 from dray.model import GPU_MILLIS_WHOLE, PackingPolicy
-from dray.node_attributes import NODE_LABELS
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import UNLIMITED, subtract_demand
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
-from dray.anonymous_volumes import parse_anonymous_key
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.names import NodeId
 from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.planning.reconcile.actions import (

@@ -34,7 +34,7 @@ from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile import Observed, Scope, TaskIndex
 from dray.scheduler.planning.reconcile.moves import moving_slots
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
-from dray.sharded_map import changed_keys
+from dray.utils.sharded_map import changed_keys
 
 __all__ = ["ROUND_TASKS_MAX", "DirtyProjects"]
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dray.crash_loops import CRASH_LOOP_RUNS
+from dray.cluster.crash_loops import CRASH_LOOP_RUNS
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -30,7 +30,7 @@ from dray.scheduler.planning.round.volume_events import volume_events
 from dray.scheduler.planning.scaling.events import scaling_events
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
-from dray.sharded_map import changed_keys
+from dray.utils.sharded_map import changed_keys
 from dray.views import RolloutState
 
 __all__ = [

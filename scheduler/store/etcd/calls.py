@@ -20,6 +20,7 @@ import grpc
 from google.protobuf.message import Message
 
 from dray.addresses import HostPort
+from dray.daemon.log import Logger
 from dray.errors import (
     AmbiguousWrite,
     DeadlineExceeded,
@@ -27,7 +28,6 @@ from dray.errors import (
     PermissionDenied,
     Unavailable,
 )
-from dray.log import Logger
 from dray.retry import Backoff
 from dray.scheduler.store.etcd.errors import FailureKind, classify_failure, refusal_error
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from dray.addresses import HostPort
+from dray.daemon.log import get_logger
 from dray.errors import (
     AlreadyExists,
     DeadlineExceeded,
@@ -21,7 +22,6 @@ from dray.errors import (
     NotFound,
     Unavailable,
 )
-from dray.log import get_logger
 from dray.retry import Backoff
 from dray.scheduler.store.etcd.calls import Effect, Endpoints, EtcdTimeouts, Method
 from dray.scheduler.store.etcd.errors import UNHEALTHY

@@ -11,8 +11,8 @@ from typing import Final
 import grpc
 
 from dray.addresses import HostPort
+from dray.daemon.log import get_logger
 from dray.errors import PeerMisbehaved, Unavailable
-from dray.log import get_logger
 from dray.scheduler.store.etcd.calls import Effect, Endpoint, Endpoints, EtcdTimeouts, Method
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls

@@ -16,8 +16,8 @@ from typing import Final
 import grpc
 
 from dray.addresses import HostPort
+from dray.daemon.log import Logger, get_logger
 from dray.errors import InvalidRequest, PeerMisbehaved, ResourceExhausted
-from dray.log import Logger, get_logger
 from dray.model import StoreRevision
 from dray.scheduler.store.etcd.calls import (
     Effect,

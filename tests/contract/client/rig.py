@@ -13,8 +13,9 @@ from dray.access.authority import Authority
 from dray.addresses import HostPort
 from dray.client import Client, ClientLimits
 from dray.clock import SystemClock
+from dray.cluster.node_messages import OpenRelay
+from dray.daemon.log import get_logger
 from dray.errors import DrayError, NotLeader, Unavailable
-from dray.log import get_logger
 from dray.model import (
     Assignment,
     AttemptReport,
@@ -35,7 +36,6 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import NodeId, RandomIds, SchedulerId, TaskId
-from dray.node_messages import OpenRelay
 from dray.scheduler.access.callers import Callers
 from dray.scheduler.access.certificates import Certificates, encrypt_ca
 from dray.scheduler.api.context import ApiEnvironment

@@ -10,8 +10,8 @@ import pytest
 from dray.cli.app import main
 from dray.cli.exit_status import ExitCode
 from dray.client import Client
+from dray.cluster.node_messages import OpenRelay, PullProgress
 from dray.errors import DrayError, InvalidRequest, NotFound, Unavailable, Unimplemented
-from dray.node_messages import OpenRelay, PullProgress
 from dray.views import ImageFetch
 from tests.builders import a_service, a_slot, a_task, node_id
 from tests.contract.client.rig import cluster, project_of, running, with_nodes

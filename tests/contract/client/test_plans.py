@@ -12,6 +12,7 @@ import pytest
 from dray.cli.wait import drained
 from dray.cli.wait.drained import predict_drain_problems
 from dray.client import Client, Write
+from dray.cluster.node_messages import OpenRelay
 from dray.errors import InvalidRequest, RevisionConflict
 from dray.model import (
     AttemptReport,
@@ -23,7 +24,6 @@ from dray.model import (
     RebalanceMode,
 )
 from dray.names import NodeId, RequestId
-from dray.node_messages import OpenRelay
 from dray.scheduler.api.core.interfaces import Relay
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode

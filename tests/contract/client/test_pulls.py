@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dray.client import Client
+from dray.cluster.node_messages import PullProgress
 from dray.model import AttemptReport, AttemptState
-from dray.node_messages import PullProgress
 from dray.views import SlotState
 from tests.builders import a_container, a_service, a_slot, a_task, node_id, task_id
 from tests.contract.client.rig import Cluster, cluster, project_of, with_nodes

@@ -10,8 +10,8 @@ import pytest
 
 from dray.access.authority import Authority
 from dray.clock import SystemClock
+from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition
-from dray.log import get_logger
 from dray.model import ProjectSpec, SecretSpec, StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.access.certificates import decrypt_ca

@@ -13,6 +13,7 @@ import pytest
 import dray.client.streams
 from dray.addresses import HostPort
 from dray.client import Client, ExecSession, SyncClient
+from dray.cluster.node_messages import MembersQuery, OpenRelay
 from dray.errors import (
     DrayError,
     FailedPrecondition,
@@ -23,7 +24,6 @@ from dray.errors import (
     Unavailable,
     Unimplemented,
 )
-from dray.node_messages import MembersQuery, OpenRelay
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin

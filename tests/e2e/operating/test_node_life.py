@@ -15,7 +15,7 @@ from typing import Final
 
 import pytest
 
-from dray.tasks import STOP_GRACE_S
+from dray.daemon.tasks import STOP_GRACE_S
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import Host
 from tests.lab.etcd import EtcdCluster

@@ -18,7 +18,7 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.clock import SystemClock
-from dray.log import get_logger
+from dray.daemon.log import get_logger
 from dray.node.dns import service as dns_service
 from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.zone import ZoneConfig

@@ -8,7 +8,7 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from dray.addresses import HostPort
-from dray.metrics_server import MetricsServer
+from dray.daemon.metrics_server import MetricsServer
 from tests.lab.ports import free_ports
 
 

@@ -21,8 +21,8 @@ import structlog
 
 from dray.addresses import HostPort
 from dray.clock import SystemClock
+from dray.daemon.log import get_logger
 from dray.errors import DrayError
-from dray.log import get_logger
 from dray.model import Fact, FactView, Member, TaskAssignment, TaskTemplate
 from dray.node.dns.core.resolv_conf import DNS_PORT
 from dray.node.dns.core.zone import ZoneConfig

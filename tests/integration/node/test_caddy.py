@@ -16,12 +16,12 @@ import grpc
 import pytest
 
 from dray.access.authority import Authority
-from dray.ingress import REQUESTS
+from dray.cluster.ingress import REQUESTS
+from dray.cluster.node_messages import IngressCertificate, IngressConfig, IngressTarget
 from dray.model import IngressRoute, IngressScheme, ServiceKey
 from dray.node.ingress.core import caddy
 from dray.node.ingress.core.caddy import caddy_config
 from dray.node.ingress.core.requests import RequestCounter
-from dray.node_messages import IngressCertificate, IngressConfig, IngressTarget
 from dray.scheduler.ingress.pem import issue_local_certificate
 from tests.builders import task_id
 from tests.dns_upstream import Manner, an_upstream

@@ -22,8 +22,9 @@ from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc
 from dray.client import Client
 from dray.clock import SystemClock
+from dray.cluster.node_messages import OpenRelay
+from dray.daemon.log import get_logger
 from dray.errors import PermissionDenied
-from dray.log import get_logger
 from dray.model import ClusterRecord, GossipKey, StoreRevision
 from dray.names import NodeId, RandomIds, SchedulerId, id_bytes, id_text
 from dray.node.agent.disk.disk_format import unpack_identity
@@ -32,7 +33,6 @@ from dray.node.certificate.files import Certificate
 from dray.node.certificate.renewal import Renewal
 from dray.node.certificate.scheduler_client import SchedulerCertificateClient, probe_schedulers
 from dray.node.runtime.fake.engine import FakeEngine
-from dray.node_messages import OpenRelay
 from dray.scheduler.access.callers import Callers
 from dray.scheduler.access.certificates import Certificates, encrypt_ca
 from dray.scheduler.api.context import ApiEnvironment

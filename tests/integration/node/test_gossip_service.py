@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from dray.addresses import HostPort
+from dray.daemon.log import get_logger
 from dray.errors import DrayError
-from dray.log import get_logger
 from dray.model import (
     FactKey,
     GossipKey,

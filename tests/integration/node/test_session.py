@@ -17,8 +17,9 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.clock import SystemClock
+from dray.cluster.node_messages import OpenRelay, PullProgress
+from dray.daemon.log import get_logger
 from dray.errors import NotFound
-from dray.log import get_logger
 from dray.model import (
     Assignment,
     AttemptState,
@@ -50,7 +51,6 @@ from dray.node.resources.core.usage_history import RecentUsage
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import PullProgress as Progress
-from dray.node_messages import OpenRelay, PullProgress
 from dray.scheduler.leader.leadership import SchedulerLeadership
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core import keys

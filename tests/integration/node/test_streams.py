@@ -16,9 +16,10 @@ from structlog.testing import capture_logs
 from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc, state_pb2, stream_pb2
 from dray.clock import SystemClock
+from dray.cluster.node_messages import OpenRelay
 from dray.convert import from_proto, to_proto
+from dray.daemon.log import get_logger
 from dray.errors import NotFound, NotLeader, Unavailable
-from dray.log import get_logger
 from dray.model import (
     Assignment,
     AttemptReport,
@@ -35,7 +36,6 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, id_bytes
-from dray.node_messages import OpenRelay
 from dray.scheduler.api.core.interfaces import LeaderInfo, LeaderState
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity

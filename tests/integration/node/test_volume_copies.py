@@ -16,8 +16,8 @@ import pytest
 
 from dray.cli.exit_status import UsageError
 from dray.cli.storage import volume_copies
+from dray.daemon.log import get_logger
 from dray.errors import DrayError, FailedPrecondition, Unavailable
-from dray.log import get_logger
 from dray.model import VolumeSpec
 from dray.node.agent.session.storage import remove_storage
 from dray.node.runtime.fake.adapter import FakeRuntime

@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from dray.clock import SystemClock
+from dray.daemon.log import get_logger
 from dray.errors import DrayError
-from dray.log import get_logger
 from dray.model import (
     AttemptReport,
     AttemptState,

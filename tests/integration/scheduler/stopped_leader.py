@@ -22,7 +22,7 @@ from typing import Any
 
 from dray.addresses import HostPort, parse_host_port
 from dray.clock import SystemClock
-from dray.log import get_logger
+from dray.daemon.log import get_logger
 from dray.names import RandomIds
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
 from dray.scheduler.leader.election.state_file import StateFile

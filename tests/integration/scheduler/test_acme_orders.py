@@ -11,9 +11,9 @@ import pytest
 
 from dray.access.authority import PrivateKey, new_key
 from dray.clock import SystemClock
+from dray.cluster.ingress import Acme
+from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition
-from dray.ingress import Acme
-from dray.log import get_logger
 from dray.scheduler.ingress.dns_records import DnsRecords
 from dray.scheduler.ingress.orders import order_certificate, register_account
 from dray.scheduler.ingress.pem import thumbprint, validity_period

@@ -9,8 +9,8 @@ from typing import Any, cast
 
 import pytest
 
+from dray.cluster.node_messages import OpenRelay
 from dray.model import PrometheusTarget
-from dray.node_messages import OpenRelay
 from dray.scheduler.api.core.interfaces import RelayBroker
 from dray.scheduler.leader.prometheus import query_prometheus
 from dray.scheduler.planning.reconcile import AssignedTask

@@ -18,11 +18,11 @@ from dray.access.authority import Authority
 from dray.access.ca_rotation import EtcdStartRecord
 from dray.addresses import parse_service_url
 from dray.clock import SystemClock
+from dray.cluster.ports import PEER_PORT, STORE_PORT
+from dray.daemon.log import get_logger
 from dray.errors import Unavailable
-from dray.log import get_logger
 from dray.model import ClusterRecord
 from dray.names import RequestId, SchedulerId
-from dray.ports import PEER_PORT, STORE_PORT
 from dray.scheduler.access.certificates import encrypt_ca
 from dray.scheduler.access.core.etcd_ca_rotation import etcd_ca_ids, managers_on_old_ca
 from dray.scheduler.access.etcd_certificates import EtcdCertificateSync

@@ -16,6 +16,7 @@ import pytest
 from dray.access.authority import Authority
 from dray.access.ca_rotation import CaBundle
 from dray.addresses import parse_service_url
+from dray.cluster.ports import STORE_PORT
 from dray.errors import AlreadyExists, DrayError, FailedPrecondition, NotFound
 from dray.host.store.certificate import (
     issue_store_certificate,
@@ -28,7 +29,6 @@ from dray.host.store.members import (
     promote_member,
     remove_member,
 )
-from dray.ports import STORE_PORT
 from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts
 from dray.scheduler.store.etcd.member_sync import current_status
 from dray.scheduler.store.etcd.members import EtcdMember, EtcdMembers

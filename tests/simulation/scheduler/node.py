@@ -18,6 +18,7 @@ from typing import Any, Protocol
 import grpc
 
 from dray.api.v1 import node_pb2, state_pb2
+from dray.cluster.node_messages import GrantReply
 from dray.convert import WIRE_MINOR, from_proto, to_proto
 from dray.model import (
     Assignment,
@@ -37,7 +38,6 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, TaskId, id_bytes
-from dray.node_messages import GrantReply
 from tests.builders import CLUSTER_ID, GIB, an_info, node_id
 from tests.simulation.scheduler.loop import UNIX_AT_START_S
 from tests.simulation.scheduler.process import SimScheduler

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from dray.addresses import HostPort
+from dray.daemon.tasks import Supervisor
 from dray.model import NO_EPOCH, ContentRef, Epoch
 from dray.names import RandomIds, SchedulerId
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
@@ -29,7 +30,6 @@ from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.interface import Committed, Txn
 from dray.scheduler.store.memory import MemoryData
 from dray.scheduler.store.mirror import Mirror
-from dray.tasks import Supervisor
 from dray.views import RoundStatus
 from tests.simulation.scheduler.loop import InlineExecutor, LoopClock, VirtualLoop
 from tests.simulation.scheduler.store import Gate, SimStore, Way

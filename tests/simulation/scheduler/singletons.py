@@ -9,10 +9,10 @@ from __future__ import annotations
 import random
 from collections.abc import Collection
 
+from dray.cluster.node_messages import GrantReply, GrantRequest
 from dray.model import SlotKey
 from dray.names import TaskId
 from dray.node.agent.core.grants import Grants
-from dray.node_messages import GrantReply, GrantRequest
 
 __all__ = ["GUARD_LATE_S", "SINGLETON", "SimSingletons"]
 

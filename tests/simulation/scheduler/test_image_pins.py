@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cluster.revisions import rollback_spec
 from dray.errors import InvalidRequest
 from dray.model import ImagePin, JobRun, ProjectSpec, ServiceKey
-from dray.revisions import rollback_spec
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.jobs.runs import build_run_service
 from tests.builders import a_record, a_service

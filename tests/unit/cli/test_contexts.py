@@ -21,8 +21,8 @@ from dray.cli.connection import refresh_context
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.settings import CliSettings
+from dray.cluster.ports import API_PORT
 from dray.errors import FailedPrecondition
-from dray.ports import API_PORT
 
 NOW_S = 1_700_000_000.0
 FILES = {"certificate": b"cert", "private_key": b"key", "authorities": b"ca"}

@@ -13,8 +13,8 @@ from dray.addresses import HostPort
 from dray.cli import connection as session
 from dray.cli.app import main
 from dray.cli.context import Context
+from dray.cluster.ports import API_PORT
 from dray.errors import FailedPrecondition, Unavailable
-from dray.ports import API_PORT
 from dray.views import LogLine, LogQuery, StreamLogsResponse
 from tests.builders import a_slot, task_id
 

@@ -9,7 +9,7 @@ import pytest
 from dray.addresses import HostPort
 from dray.cli.exit_status import UsageError
 from dray.cli.settings import CliSettings, OutputFormat
-from dray.ports import API_PORT
+from dray.cluster.ports import API_PORT
 from dray.tls import TlsFiles
 
 

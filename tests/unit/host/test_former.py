@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from dray.addresses import HostPort
-from dray.atomic_files import write_file
 from dray.cli.commands.join import prepare_setup
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
@@ -18,6 +17,7 @@ from dray.host.legacy_membership import LegacyNode, read_legacy_node
 from dray.model import ClusterRecord
 from dray.node.agent.core.identity import NodeConfig
 from dray.node.agent.disk.data_directory import Disk
+from dray.utils.atomic_files import write_file
 from tests.builders import CLUSTER_ID, a_node
 
 FORMER = LegacyNode("n1", "192.0.2.1", "unix:///run/docker.sock", (), Path("/var/lib/dray/node"))

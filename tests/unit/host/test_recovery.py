@@ -11,19 +11,19 @@ from dray.addresses import HostPort
 from dray.cli import connection
 from dray.cli.app import main
 from dray.cli.exit_status import ExitCode
+from dray.cluster.ports import STORE_PORT
 from dray.errors import FailedPrecondition
 from dray.host import clone_guard
 from dray.host.layout import Layout
 from dray.host.readdressing import Readdressing
 from dray.host.store.departure import local_etcd_member
 from dray.host.supervision.services import ForegroundServices
+from dray.machine.superseded import mark_superseded
 from dray.model import ClusterRecord, Epoch, NodeRecord
 from dray.node.agent.disk.data_directory import Disk
 from dray.node.agent.disk.disk_format import NodeConfig
 from dray.node.agent.session import identity_check
 from dray.node.clones import Host, read_host, write_host
-from dray.ports import STORE_PORT
-from dray.superseded import mark_superseded
 from dray.views import EtcdStatus, GetStatusResponse, LeaderStatus
 from tests.builders import CLUSTER_ID, an_id, node_id
 

@@ -16,7 +16,6 @@ from cryptography import x509
 
 from dray.access.authority import Authority, validity_of
 from dray.access.ca_rotation import CaBundle
-from dray.atomic_files import write_file
 from dray.cli.access.passphrase import passphrase
 from dray.cli.app import main
 from dray.cli.exit_status import UsageError
@@ -43,6 +42,7 @@ from dray.host.store.generation import seen_generation
 from dray.host.store.key_file import read_key_file
 from dray.host.store.members import restore_set_aside_data, set_etcd_data_aside
 from dray.host.store.settings import read_member_identity, store_settings
+from dray.utils.atomic_files import write_file
 from tests.unit.host.test_steps import Daemons
 
 NOW_S = 1_800_000_000.0

@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from dray.clock import ManualClock
-from dray.log import get_logger
+from dray.daemon.log import get_logger
 from dray.node import clones
 from dray.node.clones import RECONNECT_S, CloneCheck, Host, read_host, write_host
 

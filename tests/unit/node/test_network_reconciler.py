@@ -4,8 +4,8 @@ import asyncio
 import contextlib
 
 from dray.clock import ManualClock
+from dray.daemon.log import get_logger
 from dray.errors import Unavailable
-from dray.log import get_logger
 from dray.node.network_reconciler import PASS_INTERVAL_S, RETRY_INTERVAL_S, NetworkReconciler
 from tests.contract.facts.builders import member
 from tests.unit.node.made_views import Gossip

@@ -6,8 +6,8 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.cli.commands import join
+from dray.cluster.node_messages import Rejoin
 from dray.node.rejoining import command
-from dray.node_messages import Rejoin
 
 TOKEN = "DRAY-1-SECRET"
 

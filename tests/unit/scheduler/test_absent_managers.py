@@ -9,8 +9,9 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.clock import ManualClock
+from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition
-from dray.log import get_logger
+from dray.machine.superseded import read_superseded
 from dray.model import ClusterRecord
 from dray.scheduler.absent_managers import PRUNE_EVERY_S, AbsentManagers, ManagerParts
 from dray.scheduler.store.core.codec import encode
@@ -19,7 +20,6 @@ from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Delete, Put, Txn
 from dray.scheduler.store.memory import MemoryData, MemoryStore
 from dray.scheduler.store.mirror import Mirror
-from dray.superseded import read_superseded
 from tests.builders import CLUSTER_ID, an_id
 
 OWN, PEER = HostPort("192.0.2.1", 7400), HostPort("192.0.2.2", 7400)

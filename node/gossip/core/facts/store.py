@@ -49,7 +49,7 @@ from dray.node.gossip.core.facts.packing import (
 from dray.node.gossip.core.members.rumours import is_daemon_down, is_present, precedence
 from dray.node.gossip.core.wire.binary import CACHE_ITEMS_MAX, Malformed
 from dray.node.gossip.core.wire.messages import BUCKETS
-from dray.sharded_map import ShardedMap, ShardedMapView
+from dray.utils.sharded_map import ShardedMap, ShardedMapView
 
 __all__ = [
     "HISTORY_CHANGES_MAX",

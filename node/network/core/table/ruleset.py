@@ -28,8 +28,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from dray.cluster.ports import TUNNEL_PORT
 from dray.node.network.core.ipam import gateway
-from dray.ports import TUNNEL_PORT
 
 __all__ = [
     "AFFINITY_BUCKETS",

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Final, TypeAlias
 
+from dray.cluster.node_attributes import architecture_of
 from dray.model import Health, ResourceLimits, string_map
 from dray.node.runtime.core.last_output import describe_check_failure
 from dray.node.runtime.docker.core.create_request import LABEL_TASK_VOLUMES, identity_from_labels
@@ -20,7 +21,6 @@ from dray.node.runtime.interface import (
     RuntimeEventKind,
     Volume,
 )
-from dray.node_attributes import architecture_of
 
 __all__ = [
     "EVENT_ACTIONS",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from dray.cluster.revisions import has_served, rollback_spec
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
     RevisionOutcome,
@@ -18,7 +19,6 @@ from dray.model import (
     VolumeLoss,
 )
 from dray.names import check_project_name
-from dray.revisions import has_served, rollback_spec
 from dray.scheduler.api.core.lookup import find_project, revisions_of
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.projects import ApplyRequest, apply_project

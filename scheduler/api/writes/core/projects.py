@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
+from dray.cluster.revisions import revert_target, rollback_spec
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
     JOB_KINDS,
@@ -28,7 +29,6 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.names import check_project_name
-from dray.revisions import revert_target, rollback_spec
 from dray.scheduler.api.core.changes import service_changes
 from dray.scheduler.api.core.lookup import (
     find_project,

@@ -17,6 +17,7 @@ from functools import cached_property
 from itertools import chain, islice
 from typing import Any, Final
 
+from dray.cluster.revisions import last_served
 from dray.convert.wire import SERVICE_SPEC_BYTES_MAX, service_too_large_error
 from dray.errors import InvalidRequest, ResourceExhausted
 from dray.model import (
@@ -28,7 +29,6 @@ from dray.model import (
     ServiceSpec,
     StoreRevision,
 )
-from dray.revisions import last_served
 from dray.scheduler.api.core.lookup import services_of
 from dray.scheduler.api.core.outcomes import Outcomes
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from dray.cluster.node_attributes import ENGINE_LABELS, NODE_LABELS, attribute_name
 from dray.model import (
     GLOBAL_KINDS,
     GPU_MILLIS_WHOLE,
@@ -16,7 +17,6 @@ from dray.model import (
     PlacementConstraint,
     SlotKey,
 )
-from dray.node_attributes import ENGINE_LABELS, NODE_LABELS, attribute_name
 from dray.scheduler.planning.placement.advice.smallest_change import (
     RESOURCE_REASONS,
     reduce_reservation,

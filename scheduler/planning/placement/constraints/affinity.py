@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
+from dray.cluster.node_attributes import NODE_LABELS
 from dray.model import Affinity, AffinityTarget, ServiceKey, ServiceSpec
-from dray.node_attributes import NODE_LABELS
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
 from dray.scheduler.planning.placement.node import PortUse

@@ -10,6 +10,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final, TypeAlias
 
+from dray.cluster.node_attributes import (
+    ENGINE_LABELS,
+    NODE_LABELS,
+    architecture_of,
+    attribute_name,
+    is_within,
+    subnet_of,
+)
 from dray.model import (
     ConstraintOp,
     NodeCapacity,
@@ -22,14 +30,6 @@ from dray.model import (
     Taint,
     TaintEffect,
     Toleration,
-)
-from dray.node_attributes import (
-    ENGINE_LABELS,
-    NODE_LABELS,
-    architecture_of,
-    attribute_name,
-    is_within,
-    subnet_of,
 )
 from dray.scheduler.planning.placement.node import PlacementNode
 

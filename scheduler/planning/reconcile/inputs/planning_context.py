@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from dray.cluster.node_messages import GRANT_S
 from dray.model import (
     JOB_KINDS,
     TERMINAL_ATTEMPT_STATES,
@@ -20,7 +21,6 @@ from dray.model import (
     ServiceRevision,
 )
 from dray.names import IdFactory, NodeId, TaskId
-from dray.node_messages import GRANT_S
 from dray.scheduler.planning.reconcile.damage import damage_of
 from dray.scheduler.planning.reconcile.data.network_data import NetworkFileSystems
 from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.docker_sockets import ALL_CALLS, QUESTIONS
+from dray.cluster.docker_sockets import ALL_CALLS, QUESTIONS
 from dray.errors import Unavailable
 from dray.model import Mount, MountKind
 from dray.node.agent.tasks.docker_sockets import DockerSockets

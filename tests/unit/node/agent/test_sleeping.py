@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 
 from dray.clock import ManualClock
-from dray.log import get_logger
+from dray.daemon.log import get_logger
 from dray.model import AttemptState
 from dray.node.agent.core.publication import is_restarting_soon
 from dray.node.agent.core.task import (

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition, NotFound
-from dray.log import get_logger
 from dray.model import VolumeSpec
 from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.fake.engine import FakeEngine

@@ -11,8 +11,8 @@ from dray.access.files import write_certificate
 from dray.access.identity import SERVER_NAME, Identity, IdentityKind
 from dray.addresses import HostPort
 from dray.clock import ManualClock
+from dray.daemon.log import get_logger
 from dray.errors import Unavailable
-from dray.log import get_logger
 from dray.model import FaultKind
 from dray.node.agent.faults import Faults
 from dray.node.certificate.core.refusals import HandshakeResult

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from dray.cluster.node_messages import IngressCertificate, IngressConfig, IngressTarget
 from dray.model import IngressRoute, IngressScheme, ServiceKey
 from dray.node.ingress.core.caddy import caddy_config
-from dray.node_messages import IngressCertificate, IngressConfig, IngressTarget
 
 WEB: Final = ServiceKey("shop", "my_web")
 TOLD: Final = IngressConfig(

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from dray.clock import ManualClock
-from dray.ingress import CONFIG
-from dray.log import get_logger
+from dray.cluster.ingress import CONFIG
+from dray.cluster.node_messages import IngressConfig, IngressTarget
+from dray.daemon.log import get_logger
 from dray.model import IngressRoute, ServiceKey
 from dray.node.ingress.proxy import RETRY_INTERVAL_S, Proxy
-from dray.node_messages import IngressConfig, IngressTarget
 
 
 async def test_a_proxy_does_not_start_again_with_what_it_has_refused(

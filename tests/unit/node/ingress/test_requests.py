@@ -9,7 +9,7 @@ from typing import Final
 import pytest
 
 from dray.clock import ManualClock
-from dray.ingress import REQUESTS
+from dray.cluster.ingress import REQUESTS
 from dray.model import DURATIONS_S, ServiceKey
 from dray.names import TaskId
 from dray.node.ingress.core import requests

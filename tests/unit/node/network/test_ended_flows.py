@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from dray.clock import ManualClock
+from dray.daemon.log import get_logger
 from dray.errors import Unavailable
-from dray.log import get_logger
 from dray.model import FactView
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig

@@ -10,7 +10,7 @@ from typing import cast
 import pytest
 
 from dray.clock import SystemClock
-from dray.log import get_logger
+from dray.daemon.log import get_logger
 from dray.model import FaultKind
 from dray.node.agent.faults import Faults
 from dray.node.resources.core.capacity import DiskReading

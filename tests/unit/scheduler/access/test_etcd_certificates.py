@@ -16,7 +16,7 @@ from dray.access.authority import Authority, key_pem, new_key, signer_id
 from dray.access.ca_rotation import CaBundle, EtcdStartRecord, trusted_ids
 from dray.access.identity import Identity, IdentityKind
 from dray.clock import SystemClock
-from dray.log import get_logger
+from dray.daemon.log import get_logger
 from dray.model import ClusterRecord
 from dray.names import SchedulerId
 from dray.scheduler.access import etcd_certificates

@@ -16,6 +16,7 @@ from dray.cli.ui.core.spans import Tone
 from dray.cli.views.details import ExplainView
 from dray.cli.views.tasks import TasksView
 from dray.cli.views.text import slots_text
+from dray.cluster.node_messages import REBOOTED_REASON
 from dray.model import (
     AttemptReport,
     ConstraintOp,
@@ -31,7 +32,6 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.node.agent.core import task as machine
-from dray.node_messages import REBOOTED_REASON
 from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.state import State
 from dray.scheduler.api.core.task_history import task_history

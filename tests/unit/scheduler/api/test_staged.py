@@ -12,8 +12,8 @@ from functools import partial
 import pytest
 
 from dray.clock import SystemClock
+from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition, ResourceExhausted
-from dray.log import get_logger
 from dray.model import ClusterRecord, EnvVar, ProjectSpec, ServiceSpec, StoreRevision
 from dray.names import RequestId, SchedulerId
 from dray.scheduler.api.writes.commit import Committer, WriteIntent

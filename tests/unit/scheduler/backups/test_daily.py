@@ -13,8 +13,8 @@ import pytest
 
 from dray.cli.commands import backup
 from dray.clock import ManualClock, SystemClock
+from dray.daemon.log import get_logger
 from dray.host.layout import Layout
-from dray.log import get_logger
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.backups.daily import BackupConfig, DailyBackups, backup_command

@@ -11,8 +11,8 @@ import pytest
 
 from dray.access.authority import Authority, PrivateKey, key_pem
 from dray.clock import ManualClock
+from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition, NotFound, ResourceExhausted
-from dray.log import get_logger
 from dray.scheduler.api.core.sealing import KEY_BYTES, NO_SEALER, Sealer
 from dray.scheduler.ingress import orders
 from dray.scheduler.ingress.certificates import Certificates, IssuerDependencies

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from dray.clock import ManualClock
-from dray.log import get_logger
-from dray.node_messages import IngressConfig
+from dray.cluster.node_messages import IngressConfig
+from dray.daemon.log import get_logger
 from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.ingress.config_push import push_proxy_configs
 from dray.scheduler.store.core.records import IngressKey

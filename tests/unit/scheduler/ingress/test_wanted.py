@@ -8,8 +8,9 @@ from typing import Final
 
 import pytest
 
+from dray.cluster.ingress import IMAGE, PROXY, Acme, proxy_project
+from dray.cluster.node_messages import IngressConfig
 from dray.convert.node_messages import DOWN
-from dray.ingress import IMAGE, PROXY, Acme, proxy_project
 from dray.model import (
     ContentKind,
     ContentRef,
@@ -18,7 +19,6 @@ from dray.model import (
     ProjectSpec,
     ServiceExtensions,
 )
-from dray.node_messages import IngressConfig
 from dray.scheduler.ingress.core.renewal import backoff_s, due_unix_s
 from dray.scheduler.ingress.core.routes import (
     LOCAL_ISSUER,

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from dray.clock import SystemClock
+from dray.cluster.node_messages import AssignmentPush
 from dray.model import ProjectSpec, StoreRevision
 from dray.names import NodeId
-from dray.node_messages import AssignmentPush
 from dray.scheduler.leader.dispatch import Dispatcher
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot

@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from dray.clock import ManualClock
+from dray.cluster.node_messages import OpenRelay
 from dray.errors import Unavailable
 from dray.model import Autoscale, QueueTarget
-from dray.node_messages import OpenRelay
 from dray.scheduler.leader.external_metrics import MEASURE_INTERVAL_S, ExternalMetrics
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.scaling.metric_values import MetricValue

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.clock import SystemClock
-from dray.log import get_logger
+from dray.daemon.log import get_logger
 from dray.model import ClusterRecord, EventLevel
 from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.leader.on_scale_hook import OnScaleHook

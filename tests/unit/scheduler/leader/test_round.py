@@ -13,7 +13,16 @@ import pytest
 from structlog.testing import capture_logs
 
 from dray.clock import SystemClock
-from dray.log import get_logger
+from dray.cluster.node_messages import (
+    AttemptReports,
+    Hello,
+    NodeConfig,
+    NodeVolume,
+    RemoveVolumes,
+    VolumeReport,
+    Welcome,
+)
+from dray.daemon.log import get_logger
 from dray.model import (
     Assignment,
     ClusterRecord,
@@ -27,15 +36,6 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.names import RandomIds
-from dray.node_messages import (
-    AttemptReports,
-    Hello,
-    NodeConfig,
-    NodeVolume,
-    RemoveVolumes,
-    VolumeReport,
-    Welcome,
-)
 from dray.scheduler.leader.election.driver import LeaderTerm
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.metrics import Metrics

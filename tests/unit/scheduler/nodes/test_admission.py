@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cluster.node_messages import Hello, Refused, RefusedReason
 from dray.model import ClusterLimits, ClusterRecord, Epoch, StoreRevision, string_map
-from dray.node_messages import Hello, Refused, RefusedReason
 from dray.scheduler.nodes.core.admission import (
     Registration,
     check_cluster_id,

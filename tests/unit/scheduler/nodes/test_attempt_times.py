@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cluster.node_messages import AttemptReports
 from dray.model import AttemptReport, AttemptState
-from dray.node_messages import AttemptReports
 from dray.scheduler.nodes.core.observations import Observations
 from tests.builders import node_id, task_id
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from dray.cluster.node_messages import AttemptReports
 from dray.model import AttemptReport, AttemptState
-from dray.node_messages import AttemptReports
 from dray.scheduler.nodes.core.observations import EARLIER_ATTEMPTS_MAX, Observations
 from tests.builders import node_id, task_id
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.clock import ManualClock
-from dray.log import get_logger
+from dray.daemon.log import get_logger
 from dray.model import GossipKey, NodeCondition, StoreRevision
 from dray.scheduler.api.writes.core.cluster.nodes import GOSSIP_KEYS_MAX, rotate_gossip_key
 from dray.scheduler.nodes.gossip_key_retirement import HELD_S, retire_gossip_keys

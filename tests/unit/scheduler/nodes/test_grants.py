@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from dray.cluster.node_messages import GrantClaim, GrantRequest
 from dray.model import SlotKey
-from dray.node_messages import GrantClaim, GrantRequest
 from dray.scheduler.nodes.core.singleton_leases import SingletonLeaseTable
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_MARGIN_S
 from tests.builders import node_id, task_id

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 from dray.addresses import HostPort
 from dray.clock import ManualClock
-from dray.log import get_logger
-from dray.node_messages import Rejoin
+from dray.cluster.node_messages import Rejoin
+from dray.daemon.log import get_logger
 from dray.scheduler.nodes.migration_notice import announce_migration
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import MOVING

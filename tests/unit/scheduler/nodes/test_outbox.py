@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dray.model import Assignment, StoreRevision
-from dray.node_messages import (
+from dray.cluster.node_messages import (
     AssignmentPush,
     NodeConfig,
     Ping,
     Resync,
     SpecPush,
 )
+from dray.model import Assignment, StoreRevision
 from dray.scheduler.nodes.core.outbox import PUSH_SPECS_MAX, UNSENT_MESSAGES_MAX, Outbox
 from tests.builders import (
     CLUSTER_ID,

@@ -6,10 +6,10 @@ from dataclasses import replace
 import pytest
 
 from dray.clock import ManualClock
-from dray.log import get_logger
+from dray.cluster.node_messages import Hello
+from dray.daemon.log import get_logger
 from dray.model import StoreRevision
 from dray.names import SchedulerId
-from dray.node_messages import Hello
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.roles import MANAGER_ROLE_GRACE_S, RoleTracker, sync_node_roles
 from dray.scheduler.nodes.streams import NodeStreams

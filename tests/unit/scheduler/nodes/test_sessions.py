@@ -6,20 +6,7 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from dray.model import (
-    Assignment,
-    AttemptReport,
-    AttemptState,
-    ClusterRecord,
-    FaultKind,
-    NodeCondition,
-    ProjectParts,
-    ReachKind,
-    StoreRevision,
-    WitnessEvidence,
-)
-from dray.names import NodeId, SchedulerId
-from dray.node_messages import (
+from dray.cluster.node_messages import (
     AssignmentPush,
     AssignmentResult,
     AttemptReports,
@@ -36,6 +23,19 @@ from dray.node_messages import (
     Up,
     Welcome,
 )
+from dray.model import (
+    Assignment,
+    AttemptReport,
+    AttemptState,
+    ClusterRecord,
+    FaultKind,
+    NodeCondition,
+    ProjectParts,
+    ReachKind,
+    StoreRevision,
+    WitnessEvidence,
+)
+from dray.names import NodeId, SchedulerId
 from dray.scheduler.nodes.core.conditions import LOSSY_HOLD_S, REBOOT_TIMEOUT_S
 from dray.scheduler.nodes.core.observations import LOSSY_PERIOD_S, ConditionChange, Observations
 from dray.scheduler.nodes.core.sessions import (

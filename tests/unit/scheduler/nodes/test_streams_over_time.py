@@ -6,9 +6,7 @@ from dataclasses import replace
 import pytest
 
 from dray.clock import ManualClock
-from dray.log import get_logger
-from dray.model import AttemptReport, AttemptState, ClusterRecord, Epoch, FaultKind, NodeRecord
-from dray.node_messages import (
+from dray.cluster.node_messages import (
     AttemptReports,
     Hello,
     NodeConfig,
@@ -17,6 +15,8 @@ from dray.node_messages import (
     RefusedReason,
     Welcome,
 )
+from dray.daemon.log import get_logger
+from dray.model import AttemptReport, AttemptState, ClusterRecord, Epoch, FaultKind, NodeRecord
 from dray.scheduler.nodes.streams import CLONE_CHECK_TIMEOUT_S, NodeStreams
 from tests.builders import CLUSTER_ID, an_id, an_info, node_id, task_id
 

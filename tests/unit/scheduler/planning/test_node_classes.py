@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from dray.daemon.settings import DaemonSettings
 from dray.errors import InvalidRequest
 from dray.model import NodeCapacity, ResourceReservations
 from dray.scheduler.planning.node_classes import node_classes
 from dray.scheduler.planning.placement import NodeClass, PlacementRules, cluster_view, place
 from dray.scheduler.settings import SchedulerSettings
-from dray.settings import DaemonSettings
 from tests.builders import GIB, a_group, a_placement_node, a_service, reserving
 
 REQUIRED = ("--etcd", "http://127.0.0.1:2379", "--listen", "127.0.0.1:1", "--advertise", "a:1")

@@ -9,8 +9,8 @@ from typing import cast
 import pytest
 
 from dray.addresses import HostPort
+from dray.daemon.log import get_logger
 from dray.errors import Unavailable
-from dray.log import get_logger
 from dray.scheduler.store.etcd.calls import Effect, Endpoint, Endpoints, EtcdTimeouts, NotApplied
 from tests.simulation.scheduler.loop import VirtualLoop, run_virtual
 

@@ -10,8 +10,8 @@ from contextlib import asynccontextmanager
 import pytest
 
 from dray.clock import ManualClock, SystemClock
+from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition, Unavailable
-from dray.log import get_logger
 from dray.model import (
     Assignment,
     Autoscale,

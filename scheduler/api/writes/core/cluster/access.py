@@ -6,6 +6,7 @@ import dataclasses
 import re
 from typing import Any, Final
 
+from dray.cluster.node_messages import Refused
 from dray.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -15,7 +16,6 @@ from dray.errors import (
 )
 from dray.model import StoreRevision
 from dray.names import NodeId
-from dray.node_messages import Refused
 from dray.scheduler.access.core.permissions import RIGHTS_BY_ROLE, Right
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.nodes.core.admission import register_new_node

@@ -9,10 +9,10 @@ import dataclasses
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
+from dray.cluster.ingress import with_ports_of_proxy
 from dray.compose.checks.listeners import Listeners
 from dray.compose.checks.routes import clashes
 from dray.errors import AlreadyExists, ResourceExhausted
-from dray.ingress import with_ports_of_proxy
 from dray.model import PortProtocol, PublishedPort, PublishMode, ServiceKey, ServiceSpec
 from dray.scheduler.api.writes.core.rules.route_limits import check_route_limits
 from dray.scheduler.store.core.snapshot import Snapshot

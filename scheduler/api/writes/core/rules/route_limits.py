@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from dray.cluster.ingress import is_public
+from dray.cluster.node_messages import IngressTarget
 from dray.errors import ResourceExhausted
-from dray.ingress import is_public
 from dray.model import IngressRoute, IngressScheme, ServiceKey, ServiceSpec
-from dray.node_messages import IngressTarget
 from dray.scheduler.ingress.core.routes import (
     CERTIFICATES_BYTES_MAX,
     TARGETS_BYTES_MAX,

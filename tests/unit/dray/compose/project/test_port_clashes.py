@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
+from dray.cluster.ingress import IMAGE, PROXY, Acme, proxy_project
 from dray.compose.checks.acceptance import contradictions
 from dray.errors import AlreadyExists
-from dray.ingress import IMAGE, PROXY, Acme, proxy_project
 from dray.model import (
     IngressRoute,
     ProjectSpec,

@@ -12,8 +12,8 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.clock import SystemClock
+from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition
-from dray.log import get_logger
 from dray.model import NO_EPOCH, ClusterRecord, Epoch, StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from dray.settings_apart import SettingsProcess
 
+from dray.daemon.settings import DaemonSettings
 from dray.errors import InvalidRequest
 from dray.node.settings import NodeSettings
 from dray.scheduler.settings import SchedulerSettings
-from dray.settings import DaemonSettings
-from dray.settings_apart import SettingsProcess
 
 NEEDED: dict[type[DaemonSettings], tuple[str, str]] = {
     SchedulerSettings: ("--etcd=http://127.0.0.1:2379", "--listen=127.0.0.1:1"),
@@ -58,3 +58,11 @@ def test_help_that_was_asked_for_ends_the_daemon(capfd: pytest.CaptureFixture[st
         read(NodeSettings, "--help")
     assert found.value.code == 0
     assert capfd.readouterr().out.count("usage:") == 1
+
+
+def test_an_old_module_name_imports_the_moved_module() -> None:
+    """Both names give one module, so its classes and its state are not duplicated."""
+    from dray import node_messages as old
+    from dray.cluster import node_messages
+
+    assert old is node_messages

@@ -5,7 +5,7 @@ from __future__ import annotations
 import h11
 import pytest
 
-from dray.http_client import HttpResponse, Transport, send_request
+from dray.utils.http_client import HttpResponse, Transport, send_request
 
 
 async def exchange(response: bytes, body: bytes = b"") -> tuple[bytes, HttpResponse]:

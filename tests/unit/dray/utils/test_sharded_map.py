@@ -6,7 +6,7 @@ import itertools
 import random
 
 from dray.names import TaskId
-from dray.sharded_map import ShardedMap, ShardedMapView, changed_keys
+from dray.utils.sharded_map import ShardedMap, ShardedMapView, changed_keys
 from tests.builders import task_id
 
 

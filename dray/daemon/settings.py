@@ -45,12 +45,12 @@ from dray.addresses import (
     parse_host_ports,
     parse_service_urls,
 )
+from dray.daemon.log import LogFormat, LogLevel
 from dray.errors import DrayError, InvalidRequest
-from dray.log import LogFormat, LogLevel
 from dray.model import StringMap, string_map
 from dray.tls import TlsFiles
-from dray.toml_text import parse_toml
 from dray.units import format_bytes, format_duration, parse_bytes, parse_duration
+from dray.utils.toml_text import parse_toml
 
 __all__ = [
     "CONFIG_BYTES_MAX",

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from dray.addresses import HostPort, parse_host_port
-from dray.atomic_files import write_file
 from dray.errors import InvalidRequest
+from dray.utils.atomic_files import write_file
 
 __all__ = ["Superseded", "mark_superseded", "read_superseded"]
 

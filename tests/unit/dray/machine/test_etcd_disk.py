@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.etcd_disk import is_etcd_disk_full
+from dray.machine.etcd_disk import is_etcd_disk_full
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.node_attributes import architecture_of, attribute_name, is_within, subnet_of
+from dray.cluster.node_attributes import architecture_of, attribute_name, is_within, subnet_of
 
 
 @pytest.mark.parametrize(

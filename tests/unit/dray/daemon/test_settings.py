@@ -9,11 +9,11 @@ import pytest
 from pydantic import ValidationError
 
 from dray.addresses import HostPort, ServiceUrl
+from dray.daemon.log import LogLevel
+from dray.daemon.settings import DaemonSettings
 from dray.errors import InvalidRequest
-from dray.log import LogLevel
 from dray.node.settings import NodeSettings
 from dray.scheduler.settings import SchedulerSettings
-from dray.settings import DaemonSettings
 from dray.tls import TlsFiles
 
 _SCHEDULER = (

@@ -22,8 +22,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from dray.clock import Clock
+from dray.daemon.log import Logger, bound
 from dray.errors import DrayError, InternalError, Unavailable
-from dray.log import Logger, bound
 from dray.retry import Backoff
 
 __all__ = [

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from dray.clock import ManualClock
+from dray.daemon.tasks import HEALTHY_AFTER_S, Supervisor, first_of, run_until_signal
 from dray.errors import FailedPrecondition, InternalError, Unavailable
 from dray.retry import Backoff
-from dray.tasks import HEALTHY_AFTER_S, Supervisor, first_of, run_until_signal
 
 
 class _Log:

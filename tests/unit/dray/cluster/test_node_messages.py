@@ -8,18 +8,7 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, state_pb2
-from dray.convert.node_messages import DOWN, UP
-from dray.errors import InvalidRequest
-from dray.model import (
-    Assignment,
-    ClusterRecord,
-    IngressRoute,
-    RouteRequests,
-    ServiceKey,
-    StoreRevision,
-)
-from dray.names import SchedulerId, id_bytes
-from dray.node_messages import (
+from dray.cluster.node_messages import (
     AssignmentPush,
     AssignmentResult,
     AttemptReports,
@@ -55,6 +44,17 @@ from dray.node_messages import (
     VolumeReport,
     Welcome,
 )
+from dray.convert.node_messages import DOWN, UP
+from dray.errors import InvalidRequest
+from dray.model import (
+    Assignment,
+    ClusterRecord,
+    IngressRoute,
+    RouteRequests,
+    ServiceKey,
+    StoreRevision,
+)
+from dray.names import SchedulerId, id_bytes
 from dray.views import Orphan
 from tests.builders import CLUSTER_ID, EPOCH, a_node, a_task, an_id, an_info, node_id, task_id
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.docker_sockets import Access, ClusterSockets, access_of, with_cluster
+from dray.cluster.docker_sockets import Access, ClusterSockets, access_of, with_cluster
 from dray.model import BindOptions, Mount, MountKind
 from tests.builders import a_container
 

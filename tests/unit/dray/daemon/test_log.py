@@ -15,8 +15,7 @@ import pytest
 import structlog
 
 from dray.clock import ManualClock
-from dray.errors import InternalError, Unavailable
-from dray.log import (
+from dray.daemon.log import (
     FIELDS,
     LogFormat,
     LogLevel,
@@ -26,6 +25,7 @@ from dray.log import (
     get_logger,
     redact,
 )
+from dray.errors import InternalError, Unavailable
 from dray.model import AttemptState, GossipKey, NodeCondition
 
 
@@ -230,5 +230,5 @@ def test_every_field_is_explained() -> None:
 
 def test_the_library_is_imported_without_structlog() -> None:
     """A client that imports dray, and even this module, does not pay for structlog."""
-    code = "import sys, dray, dray.log; raise SystemExit('structlog' in sys.modules)"
+    code = "import sys, dray, dray.daemon.log; raise SystemExit('structlog' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

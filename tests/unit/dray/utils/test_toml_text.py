@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.toml_text import parse_toml
+from dray.utils.toml_text import parse_toml
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

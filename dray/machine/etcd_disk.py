@@ -6,7 +6,7 @@ import os
 import platform
 from typing import Final
 
-from dray.etcd_folders import ETCD_FOLDER, OWN_FOLDER
+from dray.cluster.etcd_directories import ETCD_FOLDER, OWN_FOLDER
 
 __all__ = [
     "ETCD_FREE_BYTES_MIN",

@@ -1,0 +1,1 @@
+"""Rules, defaults and messages that the CLI, the scheduler and the nodes must agree on."""

@@ -1,0 +1,1 @@
+"""What both daemons need: settings, logging, metrics and background loops."""
