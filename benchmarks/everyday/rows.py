@@ -55,8 +55,9 @@ def call():
                 answer += data
     except (OSError, ValueError):
         return
-    if b"200 OK" in answer:
-        seen.append((time.monotonic(), answer.rpartition(b"\n\r\n")[2]))
+    head, _, body = answer.rpartition(b"\n\r\n")
+    if b"200 OK" in head and body:  # the killed container may have sent only the headers
+        seen.append((time.monotonic(), body))
 
 while not seen:
     call()
