@@ -27,6 +27,8 @@ EVENT_DELAY_S: Final = 2.0  # an engine logs a signal after it has sent it
 GRANT_SURVIVES_S: Final = 6.0
 # From the start of a stop to its signal: withdrawing the endpoint, and 10 s to drain connections.
 DRAIN_S: Final = 13.0
+# A hung engine that resumes runs a queued start, and the stop that was queued behind it, at once.
+QUEUED_STOP_S: Final = 1.0
 REPAIR_S: Final = 45.0  # to detect a loss, pull the image, start, and pass a health check
 _JOBS: Final = ("migrate", "backup")
 
@@ -110,6 +112,10 @@ def check_stops(timeline: Timeline, run: Run) -> Iterator[Violation]:
             continue
         if container.is_bad or start.container in victims or start.service.startswith(_JOBS):
             continue
+        if at - start.at < QUEUED_STOP_S and timeline.operations(
+            [Kind.HANG_ENGINE], at - EVENT_DELAY_S, at, [start.host]
+        ):
+            continue
         if timeline.operations([Kind.POWER_CUT], at, at, [start.host]) and at == container.exited:
             continue
         others = [other for other in timeline.serving(start.service, at) if other is not container]
@@ -134,7 +140,7 @@ def _lost_during_stop(
     return [
         other
         for other in timeline.containers_of(container.start.service)
-        if since <= other.exited < min(at, other.signalled)
+        if max(since, container.start.at) <= other.exited < min(at, other.signalled)
         and other.serves(other.exited)
         and (
             other.start.container in victims

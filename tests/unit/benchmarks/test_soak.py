@@ -61,6 +61,17 @@ def replace(at, slot, *, gap_s, release="1") -> list[Record]:
     return [*stop(at, f"{slot}@10"), *start(at + gap_s, slot, PLACES[slot], release=release)]
 
 
+def resume_engine(*, stop_after_s) -> list[Record]:
+    """Start the singleton when its hung engine resumes, stop it again, and replace it."""
+    return [
+        Operation(Kind.HANG_ENGINE, 180, 199.5, "host4", victims=["billing.1@10"]),
+        Exited(181, "billing.1@10", 180.9),
+        *start(200, "billing.1", "host4"),
+        *stop(200 + stop_after_s, "billing.1@200"),
+        *start(205, "billing.1", "host4"),
+    ]
+
+
 def status(at, ready=5, healthy=3) -> Report:
     """Return a report of `dray status`."""
     etcd = [{"is_healthy": index < healthy} for index in range(3)]
@@ -172,6 +183,7 @@ VIOLATIONS = {
     "scaling down ignores a known loss": (scale_down_after_power_cut(180), "needless-stop"),
     "the successor was lost before the stop began": (lose_successor(180), "needless-stop"),
     "the lost successor never served": (lose_successor(195, healthy=False), "needless-stop"),
+    "a hung engine excuses no later stop": (resume_engine(stop_after_s=2), "needless-stop"),
     "a blip excuses no stop": (
         [Operation(Kind.BLIP, 197, 199, "host1"), *replace(200, "web.1", gap_s=5)],
         "needless-stop",
@@ -240,6 +252,7 @@ VIOLATIONS = {
 EXCUSED = {
     "nothing happens": [],
     "a rolling update": [*ROLLOUT, up(0)],
+    "a start and a stop that waited in a hung engine": resume_engine(stop_after_s=0.1),
     "a write during a read": [Read(119.5, 121, "db", [[1, 19]])],
     "a singleton that stops first": [BLIP, *replace(200, "billing.1", gap_s=2)],
     "a blip at one end of a connection": [dataclasses.replace(BLIP, host="host5"), BREAK],
