@@ -9,8 +9,8 @@ from pathlib import Path
 
 from dray.model import AttemptState, Health, ProjectParts, RestartPolicy
 from dray.names import TaskId
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import IMAGE, Rig, a_task, an_entry, task_id
 
 SHM = Path("/dev/shm")  # noqa: S108  (a folder of its own there: each step is synced to the disk)

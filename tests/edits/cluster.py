@@ -55,8 +55,8 @@ from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.tables import StoreTables, decode_change
 from dray.scheduler.store.interface import Committed, Operation, Put, Txn
-from dray.scheduler.store.memory import MemoryData
 from tests.builders import CLUSTER_ID, EPOCH, CountingIds, a_node, an_id, an_info, node_id
+from tests.fakes.store import MemoryData
 
 __all__ = ["Cluster", "Container"]
 

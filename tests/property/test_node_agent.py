@@ -14,8 +14,8 @@ from pathlib import Path
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dray.node.runtime.fake.engine import Call
 from dray.node.runtime.interface import Refusal, Refused
+from tests.fakes.engine import Call
 from tests.node_machine import MEMORY, Machine, settle
 
 TASKS_MAX = 3

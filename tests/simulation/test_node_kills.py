@@ -44,8 +44,6 @@ from dray.model import (
 from dray.names import ClusterId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.disk.data_directory import Disk
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import (
     Container,
     ContainerRequest,
@@ -59,6 +57,8 @@ from dray.node.runtime.interface import (
     Started,
     VolumeRequest,
 )
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import an_entry, task_id
 from tests.node_machine import MEMORY, Machine, settle
 

@@ -53,11 +53,11 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import AuthorityRecord, EventBatch, KeyringRecord
 from dray.scheduler.store.interface import Committed, Delete, Operation, Put, Store, Txn
-from dray.scheduler.store.memory import MemoryData, MemoryStore
 from dray.scheduler.store.mirror import Mirror
 from dray.tls import Tls, client_channel, server
 from dray.views import Orphan, Role, User
 from tests.builders import CLUSTER_ID, EPOCH, a_node, an_id, node_id
+from tests.fakes.store import MemoryData, MemoryStore
 
 DEADLINE_S = 10.0
 LIMITS = ClientLimits(call_s=8.0, attempt_s=3.0, unreachable_s=1.0)

@@ -15,10 +15,10 @@ from dray.convert import ERROR_DETAIL_KEY
 from dray.errors import Unavailable
 from dray.names import id_bytes
 from dray.scheduler.api.service import SERVICE_NAME
-from dray.scheduler.store.memory import MemoryStore
 from dray.tls import client_channel
 from tests.builders import a_service, an_id
 from tests.contract.client.rig import Cluster, cluster, project_of, with_nodes
+from tests.fakes.store import MemoryStore
 
 SERVICE = cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"]
 METHODS = {method.name: method for method in SERVICE.methods}

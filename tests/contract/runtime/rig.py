@@ -18,8 +18,6 @@ import docker.errors
 from dray.model import ContainerSpec, ImageOptions, SlotKey
 from dray.names import ClusterId, TaskId, id_text
 from dray.node.runtime.docker.adapter import DockerRuntime
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine, FakeProgram
 from dray.node.runtime.interface import (
     Container,
     ContainerIdentity,
@@ -31,6 +29,8 @@ from dray.node.runtime.interface import (
     Runtime,
     Started,
 )
+from tests.fakes.engine import FakeEngine, FakeProgram
+from tests.fakes.runtime import FakeRuntime
 from tests.lab import BUSYBOX, Host
 from tests.lab.registry import Registry
 

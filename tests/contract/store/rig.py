@@ -25,7 +25,7 @@ from dray.scheduler.store.interface import (
     Store,
     Txn,
 )
-from dray.scheduler.store.memory import MemoryData, MemoryStore
+from tests.fakes.store import MemoryData, MemoryStore
 from tests.lab.etcd import EtcdCluster
 
 DEADLINE_S = 15.0  # for anything that should happen at once

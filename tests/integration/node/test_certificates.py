@@ -32,7 +32,6 @@ from dray.node.certificate.doctor import certificate_problems
 from dray.node.certificate.files import Certificate
 from dray.node.certificate.renewal import Renewal
 from dray.node.certificate.scheduler_client import SchedulerCertificateClient, probe_schedulers
-from dray.node.runtime.fake.engine import FakeEngine
 from dray.scheduler.access.callers import Callers
 from dray.scheduler.access.certificates import Certificates, encrypt_ca
 from dray.scheduler.api.context import ApiEnvironment
@@ -45,6 +44,7 @@ from dray.scheduler.store.interface import Put, Txn
 from dray.tls import Tls, TlsFiles, client_channel, server
 from dray.views import ImageFetch, Role, TokenKind, User
 from tests.builders import CLUSTER_ID, an_id, node_id
+from tests.fakes.engine import FakeEngine
 from tests.integration.node.test_session import Daemon, daemon
 from tests.integration.node.test_streams import EPOCH, Cluster, Node
 from tests.lab.wait import until

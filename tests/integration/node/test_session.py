@@ -48,8 +48,6 @@ from dray.node.agent.tasks.contents import ContentFiles
 from dray.node.certificate.files import Certificate
 from dray.node.dns.service import NodeDns
 from dray.node.resources.core.usage_history import RecentUsage
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import PullProgress as Progress
 from dray.scheduler.leader.leadership import SchedulerLeadership
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
@@ -58,6 +56,8 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Delete, Put
 from dray.views import CopyOptions, ImageFetch, TaskTarget, UsageHistory, UsageQuery
 from tests.builders import CLUSTER_ID, a_key, a_record, a_service, a_slot, a_task, task_id
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
 from tests.integration.node.test_streams import EPOCH, Cluster, listening, term
 from tests.lab.wait import until
 from tests.node_agent import Contents

@@ -44,7 +44,6 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import ContentRecord, ProjectRecord
 from dray.scheduler.store.interface import Committed, Delete, Put, Txn
-from dray.scheduler.store.memory import MemoryData, MemoryStore
 from dray.scheduler.store.mirror import Mirror
 from dray.tls import client_channel, server
 from dray.views import DnsAnswer, DnsQuery, LogLines, LogQuery
@@ -60,6 +59,7 @@ from tests.builders import (
     node_id,
     task_id,
 )
+from tests.fakes.store import MemoryData, MemoryStore
 from tests.lab.wait import until
 
 EPOCH = Epoch(1, 2)

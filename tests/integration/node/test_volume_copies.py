@@ -20,8 +20,6 @@ from dray.daemon.log import get_logger
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.model import VolumeSpec
 from dray.node.agent.session.storage import remove_storage
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import VolumeRequest
 from dray.node.volumes import staging
 from dray.node.volumes.directories import find_directory, old_data_path, staging_path
@@ -29,6 +27,8 @@ from dray.node.volumes.transfers import VolumeTransfers
 from dray.node.volumes.tree import Tree, write_flags
 from dray.views import VolumeTarget
 from tests.builders import CLUSTER_ID
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
 from tests.integration.node.volume_files import describe, fill, fill_deep
 
 FIRST, SECOND = VolumeTarget("n1", "data", "shop"), VolumeTarget("n2", "data", "shop")

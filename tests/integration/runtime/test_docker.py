@@ -29,7 +29,6 @@ from dray.model import (
 )
 from dray.node.runtime.docker.adapter import SLOW_CALLS_MAX, DockerRuntime
 from dray.node.runtime.docker.client import CALLS_MAX
-from dray.node.runtime.fake.engine import FakeProgram
 from dray.node.runtime.interface import (
     ContainerNetwork,
     ContainerState,
@@ -54,6 +53,7 @@ from tests.contract.runtime.rig import (
     ended,
     running,
 )
+from tests.fakes.engine import FakeProgram
 from tests.lab import Host
 from tests.lab.registry import Registry
 

@@ -45,8 +45,8 @@ from dray.model import (
 from dray.node.agent.faults import Faults
 from dray.node.resources.monitor import HostMonitor
 from dray.node.runtime.docker.adapter import DockerRuntime
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
 from tests.lab import BUSYBOX, Host
 from tests.lab.images import Image, image_archive
 from tests.lab.registry import Registry

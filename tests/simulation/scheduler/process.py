@@ -28,9 +28,9 @@ from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.planning.round.transactions import KEYS_MAX
 from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.interface import Committed, Txn
-from dray.scheduler.store.memory import MemoryData
 from dray.scheduler.store.mirror import Mirror
 from dray.views import RoundStatus
+from tests.fakes.store import MemoryData
 from tests.simulation.scheduler.loop import InlineExecutor, LoopClock, VirtualLoop
 from tests.simulation.scheduler.store import Gate, SimStore, Way
 

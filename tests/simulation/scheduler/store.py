@@ -27,7 +27,7 @@ from dray.scheduler.store.interface import (
     StoreStatus,
     Txn,
 )
-from dray.scheduler.store.memory import MemoryData, MemoryStore
+from tests.fakes.store import MemoryData, MemoryStore
 
 __all__ = ["Gate", "SimStore", "Way"]
 

@@ -40,8 +40,8 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import Stored, decode_as, encode
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.interface import Delete, Item, Operation, Put, Txn
-from dray.scheduler.store.memory import MemoryData
 from tests.builders import CLUSTER_ID, a_record, a_service, reserving
+from tests.fakes.store import MemoryData
 from tests.simulation.scheduler.checks import Checker
 from tests.simulation.scheduler.loop import UNIX_AT_START_S, VirtualLoop, run_virtual
 from tests.simulation.scheduler.node import SimNode

@@ -18,9 +18,9 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import CLUSTER, scheduler_key
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Delete, Put, Txn
-from dray.scheduler.store.memory import MemoryData, MemoryStore
 from dray.scheduler.store.mirror import Mirror
 from tests.builders import CLUSTER_ID, an_id
+from tests.fakes.store import MemoryData, MemoryStore
 
 OWN, PEER = HostPort("192.0.2.1", 7400), HostPort("192.0.2.2", 7400)
 

@@ -22,8 +22,8 @@ from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import CLUSTER, KEYRING, assignment_key, service_key
 from dray.scheduler.store.core.records import KeyringRecord
 from dray.scheduler.store.interface import Put, Txn
-from dray.scheduler.store.memory import CommitFault, MemoryData, MemoryStore
 from tests.builders import CLUSTER_ID, CountingIds, a_record, a_service, a_slot, a_task, an_id
+from tests.fakes.store import CommitFault, MemoryData, MemoryStore
 
 
 def made(

@@ -48,9 +48,9 @@ from dray.scheduler.store.core.records import (
     StagedWrite,
 )
 from dray.scheduler.store.interface import Delete, Put, Txn
-from dray.scheduler.store.memory import MemoryData, MemoryStore
 from dray.tls import Tls
 from tests.builders import CountingIds, an_id, node_id
+from tests.fakes.store import MemoryData, MemoryStore
 
 SECRET = b"correct horse"
 REF = ContentRef(ContentKind.SECRET, "password", digest=b"d" * 32)

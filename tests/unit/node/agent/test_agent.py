@@ -42,8 +42,6 @@ from dray.node.agent.core.assignment import RejectionKind
 from dray.node.agent.core.container_request import registry_of
 from dray.node.agent.tasks.contents import Content
 from dray.node.agent.tasks.task_steps import LAST_OUTPUT_TIMEOUT_S, LOG_TAIL_LINES
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import Call, FakeEngine, FakeProgram
 from dray.node.runtime.interface import (
     Container,
     ContainerRequest,
@@ -56,6 +54,8 @@ from dray.node.runtime.interface import (
     Refused,
     RuntimeEventKind,
 )
+from tests.fakes.engine import Call, FakeEngine, FakeProgram
+from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import CLUSTER, EPOCH, IMAGE, NODE, Rig, a_task, an_entry, task_id
 
 S = AttemptState

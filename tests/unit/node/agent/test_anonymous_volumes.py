@@ -11,10 +11,10 @@ import pytest
 from dray.model import AttemptState, Mount, MountKind, ProjectParts, SlotKey, VolumeOptions
 from dray.node.agent.core.anonymous_volumes import anonymous_targets
 from dray.node.agent.core.container_request import AttemptSpec, container_request
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine, FakeProgram
 from dray.node.runtime.interface import ContainerNetwork
 from dray.templates.swarm import NO_STACK
+from tests.fakes.engine import FakeEngine, FakeProgram
+from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import CLUSTER, IMAGE, Rig, a_task, an_entry
 
 SLOW_TO_STOP = ("slow",)

@@ -9,7 +9,7 @@ import pytest
 from dray.model import AttemptState, Health
 from dray.node.agent.disk.data_directory import Disk
 from dray.node.agent.tasks import engine_outage
-from dray.node.runtime.fake.adapter import FakeRuntime
+from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import a_task
 from tests.unit.node.agent.test_agent import FakeRig
 

@@ -9,10 +9,10 @@ import pytest
 
 from dray.errors import DrayError, FailedPrecondition, NotFound, PermissionDenied, Unavailable
 from dray.node.agent.session.image_fetch import prefetch_image
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import Call, FakeEngine
 from dray.node.runtime.interface import Pulled, PullProgress, Refusal, Refused, RegistryCredentials
 from dray.views import ImageFetch
+from tests.fakes.engine import Call, FakeEngine
+from tests.fakes.runtime import FakeRuntime
 
 NEW = ImageFetch("web:2")
 

@@ -17,11 +17,11 @@ from dray.model import AttemptState, RestartPolicy, SlotKey
 from dray.node.agent.disk import job_logs
 from dray.node.agent.disk.job_logs import KEPT_BYTES_MAX, LOGS_PER_JOB_MAX
 from dray.node.agent.logs import QUEUE_LINES_MAX, LogReader
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import LogQuery as ContainerLogs
 from dray.node.runtime.interface import LogStream
 from dray.views import LogLine, LogPosition, LogPositions, LogQuery
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import CLUSTER, IMAGE, Rig, a_task, an_entry, task_id
 
 S = AttemptState

@@ -27,10 +27,10 @@ from dray.node.agent.core.container_request import AttemptSpec, FileRequest
 from dray.node.agent.core.placeholders import placeholders, with_placeholders
 from dray.node.agent.tasks.contents import Content, ContentFiles, Fill
 from dray.node.core.volumes import VolumePlan, volume_plan
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import Refused
 from dray.templates.swarm import fill_content
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import CLUSTER, IMAGE, NODE, Contents, Rig, a_task, an_entry, task_id
 
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from dray.model import AttemptState
-from dray.node.runtime.fake.adapter import FakeRuntime
 from dray.node.runtime.interface import Refusal, Refused
+from tests.fakes.runtime import FakeRuntime
 from tests.node_machine import Machine
 
 

@@ -14,8 +14,8 @@ from dray.model import AttemptState, RestartCondition, RestartPolicy, SlotKey
 from dray.node.agent.core.grants import Grants
 from dray.node.guard import Guard, GuardedTask
 from dray.node.guard.process import FILE, KILL, STOP_GRACE_S, end, find_due_signals
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import IMAGE, Rig, a_task, an_entry, task_id
 
 S = AttemptState

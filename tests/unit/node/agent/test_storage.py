@@ -9,13 +9,13 @@ import pytest
 from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition, NotFound
 from dray.model import VolumeSpec
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import VolumeRequest
 from dray.node.volumes.directories import owner_offset
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.views import VolumeTarget
 from tests.builders import CLUSTER_ID
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
 
 MADE = VolumeSpec("data", "data")
 SHARE = (("device", ":/srv"), ("o", "addr=192.0.2.1"), ("type", "nfs"))

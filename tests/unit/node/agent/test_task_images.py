@@ -29,8 +29,6 @@ from dray.node.agent.session.image_queries import read_image
 from dray.node.agent.tasks.contents import Content, ContentFiles
 from dray.node.agent.tasks.images import TaskImages
 from dray.node.runtime.docker.logins import with_own_login
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import (
     ContainerNetwork,
     Created,
@@ -40,6 +38,8 @@ from dray.node.runtime.interface import (
     RegistryCredentials,
 )
 from dray.views import ImageLookup
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import CLUSTER, Contents, Rig, a_task, an_entry
 
 PINNED = "example.com/app:latest@sha256:" + "1" * 64

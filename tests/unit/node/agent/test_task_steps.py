@@ -18,9 +18,9 @@ from dray.node.agent.standalone import PlainNetwork
 from dray.node.agent.tasks.contents import ContentFiles
 from dray.node.agent.tasks.platforms import Platforms
 from dray.node.agent.tasks.task_steps import Steps
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine
 from dray.node.runtime.interface import ContainerNetwork, ContainerState, Created
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
 from tests.node_agent import CLUSTER, IMAGE, Contents, a_task, an_entry, task_id
 
 GRACE_S = 10.0

@@ -13,8 +13,8 @@ import structlog.testing
 
 from dray.model import AttemptState, SlotKey
 from dray.names import TaskId
-from dray.node.runtime.fake.engine import FakeContainer
 from dray.node.runtime.interface import Container
+from tests.fakes.engine import FakeContainer
 from tests.node_agent import a_task, task_id
 from tests.unit.node.agent.test_agent import FakeRig, running
 

@@ -16,10 +16,10 @@ from dray.node.agent.faults import Faults
 from dray.node.resources.core.capacity import DiskReading
 from dray.node.resources.monitor import HostMonitor
 from dray.node.resources.proc_files import ProcessGroup, TaskReading
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import FakeEngine
 from dray.views import UsageQuery, UsageSeries
 from tests.builders import a_slot, task_id
+from tests.fakes.engine import FakeEngine
+from tests.fakes.runtime import FakeRuntime
 
 
 @pytest.fixture

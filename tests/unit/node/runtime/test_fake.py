@@ -10,8 +10,6 @@ import pytest
 from dray.errors import DeadlineExceeded, Unavailable
 from dray.model import ContainerSpec, Health, ImageOptions, SlotKey
 from dray.names import ClusterId, TaskId
-from dray.node.runtime.fake.adapter import FakeRuntime
-from dray.node.runtime.fake.engine import Call, FakeEngine, FakeProgram
 from dray.node.runtime.interface import (
     Container,
     ContainerIdentity,
@@ -27,6 +25,8 @@ from dray.node.runtime.interface import (
     RuntimeEventKind,
     Started,
 )
+from tests.fakes.engine import Call, FakeEngine, FakeProgram
+from tests.fakes.runtime import FakeRuntime
 
 CLUSTER = ClusterId("cluster")
 

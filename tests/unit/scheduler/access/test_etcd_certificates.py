@@ -28,10 +28,10 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import AUTHORITY, CLUSTER, scheduler_key
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.interface import Put, Txn
-from dray.scheduler.store.memory import MemoryData, MemoryStore
 from dray.scheduler.store.mirror import Mirror
 from dray.tls import Tls, TlsFiles
 from tests.builders import CLUSTER_ID, an_id
+from tests.fakes.store import MemoryData, MemoryStore
 
 ME = SchedulerId(an_id(1))
 NOW_S = SystemClock().unix_s()

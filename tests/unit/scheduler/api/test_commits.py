@@ -16,9 +16,9 @@ from dray.scheduler.api.writes.commit import CommitLimits, Committer, WriteInten
 from dray.scheduler.api.writes.core.draft import Draft
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Put, Txn
-from dray.scheduler.store.memory import MemoryData, MemoryStore
 from dray.views import ScaleServicesResponse
 from tests.builders import CountingIds, a_snapshot
+from tests.fakes.store import MemoryData, MemoryStore
 
 INTENT = WriteIntent(RequestId("a" * 26), "ScaleServices", b"")
 

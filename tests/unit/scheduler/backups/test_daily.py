@@ -23,9 +23,9 @@ from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import CLUSTER, scheduler_key
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Put, Txn
-from dray.scheduler.store.memory import MemoryData, MemoryStore
 from dray.scheduler.store.mirror import Mirror
 from tests.builders import CLUSTER_ID, an_id
+from tests.fakes.store import MemoryData, MemoryStore
 
 ME = SchedulerId(an_id(1))
 START_S = 1_800_000_000.0  # 8:00 UTC

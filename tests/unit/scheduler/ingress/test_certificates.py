@@ -23,7 +23,7 @@ from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import LEADER, Kind, ingress_key, prefix_of
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Conflict, Put, Txn
-from dray.scheduler.store.memory import MemoryData, MemoryStore
+from tests.fakes.store import MemoryData, MemoryStore
 from tests.unit.scheduler.ingress.test_wanted import ROUTES, with_routes
 
 

@@ -53,7 +53,6 @@ from dray.scheduler.store.interface import (
     Put,
     Txn,
 )
-from dray.scheduler.store.memory import CommitFault, MemoryData, MemoryStore
 from dray.scheduler.store.mirror import Mirror
 from dray.views import RoundStatus
 from tests.builders import (
@@ -70,6 +69,7 @@ from tests.builders import (
     node_id,
     reserving,
 )
+from tests.fakes.store import CommitFault, MemoryData, MemoryStore
 
 DEADLINE_S = 20.0
 NODES = 3

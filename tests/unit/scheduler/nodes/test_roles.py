@@ -17,8 +17,8 @@ from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import LEADER, node_key
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Put, Txn
-from dray.scheduler.store.memory import MemoryData, MemoryStore
 from tests.builders import EPOCH, a_node, a_snapshot, an_id, an_info, node_id
+from tests.fakes.store import MemoryData, MemoryStore
 
 
 def seen(*numbers):

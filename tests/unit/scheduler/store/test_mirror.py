@@ -25,9 +25,9 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import DamagedValue, encode
 from dray.scheduler.store.core.records import LeaderRecord, ScalingVerdict
 from dray.scheduler.store.interface import Committed, Delete, Operation, Put, Txn
-from dray.scheduler.store.memory import MemoryData, MemoryStore
 from dray.scheduler.store.mirror import Mirror
 from tests.builders import CLUSTER_ID, a_key, a_node, a_record, a_service, a_task, an_id, node_id
+from tests.fakes.store import MemoryData, MemoryStore
 
 CLUSTER = Put(keys.CLUSTER, encode(ClusterRecord(CLUSTER_ID)))
 DEADLINE_S = 10.0

@@ -24,9 +24,9 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.interface import Committed, Conflict, LeaseLost, Put, Txn
-from dray.scheduler.store.memory import CommitFault, MemoryData, MemoryStore
 from dray.scheduler.store.mirror import Mirror
 from tests.builders import CLUSTER_ID, CountingIds, an_id
+from tests.fakes.store import CommitFault, MemoryData, MemoryStore
 
 DEADLINE_S = 10.0
 CLOCK = SystemClock()

@@ -21,14 +21,6 @@ from dray.names import ClusterId
 from dray.node.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
 from dray.node.runtime.core.signals import SIGNALLED_EXIT_CODE, signal_number
 from dray.node.runtime.core.volumes import clash, is_outdated
-from dray.node.runtime.fake.engine import (
-    Call,
-    FakeContainer,
-    FakeEngine,
-    FakeProgram,
-    Files,
-    image_digest,
-)
 from dray.node.runtime.interface import (
     VOLUME_PATH,
     Container,
@@ -54,6 +46,14 @@ from dray.node.runtime.interface import (
 )
 from dray.node.runtime.listener import Listener
 from dray.views import ImageInfo, ImageLookup, StorageAnswer, StoredImage, StoredVolume
+from tests.fakes.engine import (
+    Call,
+    FakeContainer,
+    FakeEngine,
+    FakeProgram,
+    Files,
+    image_digest,
+)
 
 __all__ = ["FakeRuntime"]
 

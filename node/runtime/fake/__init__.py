@@ -1,1 +1,0 @@
-"""A runtime without containers, for tests and simulations."""

@@ -1,0 +1,1 @@
+"""In-memory implementations of the container runtime and the store, for tests."""
