@@ -159,15 +159,15 @@ def _requires(name: str) -> tuple[str, ...]:
 @pytest.mark.parametrize(
     ("extras", "present", "absent"),
     [
-        (set(), {"grpcio", "protobuf"}, {"docker", "numpy", "psutil", "structlog"}),
-        ({"node"}, {"dnspython", "psutil"}, {"docker", "numpy"}),
-        ({"scheduler"}, {"numpy", "structlog"}, {"docker", "dnspython"}),
-        ({"all"}, {"numpy", "structlog", "dnspython", "psutil"}, {"docker"}),
+        (set(), {"docker", "grpcio", "protobuf"}, {"numpy", "paramiko", "psutil", "structlog"}),
+        ({"node"}, {"dnspython", "psutil"}, {"numpy"}),
+        ({"scheduler"}, {"numpy", "structlog"}, {"dnspython"}),
+        ({"all"}, {"numpy", "structlog", "dnspython", "psutil"}, {"paramiko"}),
     ],
     ids=["client", "node", "scheduler", "all"],
 )
 def test_extras(about: Message, extras: set[str], present: set[str], absent: set[str]) -> None:
-    """A client needs no Docker and no numpy, a node no numpy, a scheduler no Docker."""
+    """Only a scheduler needs numpy, and nothing needs the Docker SDK's own SSH client."""
     brought = required(about.get_all("Requires-Dist") or [], extras)
     assert present <= brought
     assert not brought & absent
