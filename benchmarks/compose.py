@@ -25,8 +25,8 @@ from typing import Any, Final
 import yaml
 
 from dray.compose import LoadRequest, load
-from dray.compose.canonical.config import canonicalise
 from dray.files import DiskFiles
+from tests.compose_cases.files import canonicalise
 
 BUDGET_MS: Final = 100.0  # of a file with 100 services
 SERVICE: Final = """

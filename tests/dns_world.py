@@ -24,7 +24,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import NodeId, TaskId, id_text
-from dray.node.dns.core.names import labels_of
+from dray.node.dns.core.names import Labels
 from dray.node.dns.core.resolver import Answer, resolve
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query, parse_query
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, Zone, ZoneConfig
@@ -38,6 +38,7 @@ __all__ = [
     "World",
     "an_asker",
     "an_endpoint",
+    "labels_of",
     "node_id",
     "query_bytes",
     "texts",
@@ -166,3 +167,8 @@ def query_bytes(
     )
     query.id = ident
     return query.to_wire()
+
+
+def labels_of(text: str) -> Labels:
+    """Split a dotted name into labels, ignoring a trailing dot."""
+    return tuple(label for label in text.lower().rstrip(".").split(".") if label)

@@ -25,8 +25,8 @@ from dray.scheduler.planning.placement.score import (
     TaskMix,
     device_for,
     make_mix,
-    score_rows,
 )
+from tests.reference_score import score_rows
 
 __all__ = ["OURS", "POLICIES", "RANDOM_POLICIES", "FormulaPolicy", "OurPolicy"]
 

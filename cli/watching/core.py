@@ -6,11 +6,9 @@ import posixpath
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any
 
 __all__ = ["WatchActions", "WatchRule", "parse_watch_rules", "plan_actions"]
-
-_RESTARTED: Final = "sync+restart"
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,6 @@ from dray.tls import Tls, client_channel
 
 __all__ = ["DEFAULT_LIMITS", "Channels", "ClientLimits", "to_dray_error"]
 
-Q = TypeVar("Q", bound=Message)
 A = TypeVar("A", bound=Message)
 
 _SERVICE: Final = "/dray.api.v1.ClusterService/"

@@ -36,7 +36,6 @@ _MOUNTS_BYTES_MAX: Final = 4_194_304  # a container has several, of 300 B each
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _CONTAINERD_CONFIG: Final = Path("/etc/containerd/config.toml")
 _CONTAINERD_DIRECTORY: Final = "/var/lib/containerd"
-_NANOSECONDS: Final = 1_000_000_000
 
 
 def read_host_counters(engine_data: str, at_s: float) -> HostReading:

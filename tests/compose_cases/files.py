@@ -7,14 +7,16 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from dray.compose import LoadRequest, Problem, Rejected
-from dray.compose.canonical.config import Canonical, canonicalise
+from dray.compose.canonical.config import Canonical, read_project
 from dray.compose.parse.tree import plain
+from dray.compose.types import FileSystem
 from dray.model import string_map
 
 __all__ = [
     "FOLDER",
     "MemoryFiles",
     "canonical_of",
+    "canonicalise",
     "config_of",
     "places_of",
     "problems_of",
@@ -45,6 +47,14 @@ class MemoryFiles:
     def exists(self, path: str) -> bool:
         """Return whether there is such a file."""
         return path in self._files
+
+
+def canonicalise(request: LoadRequest, files: FileSystem) -> Canonical | Rejected:
+    """Return the canonical form of a project, or its problems if it has any."""
+    reading = read_project(request, files)
+    if reading.problems or reading.canonical is None:
+        return Rejected(reading.sorted_problems())
+    return reading.canonical
 
 
 def _load(

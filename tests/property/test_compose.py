@@ -9,10 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dray.compose import LoadRequest, Rejected
-from dray.compose.canonical.config import canonicalise
 from dray.compose.canonical.yaml_output import yaml_text
 from dray.compose.parse.interpolate import InterpolationError, substitute
-from tests.compose_cases.files import MemoryFiles, canonical_of, config_of
+from tests.compose_cases.files import MemoryFiles, canonical_of, canonicalise, config_of
 
 _NAMES = st.from_regex(r"[a-z][a-z0-9_-]{0,8}", fullmatch=True)
 _TEXTS = st.text(st.characters(codec="utf-8", exclude_categories=["Cs", "Cc"]), max_size=12)

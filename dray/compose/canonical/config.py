@@ -19,9 +19,9 @@ from dray.compose.parse.interpolate import InterpolationError, substitute
 from dray.compose.parse.redaction import Redactor
 from dray.compose.parse.tree import Keys, Map, Mark, Problems, Refused, Seq, mark_at
 from dray.compose.session import MalformedEnvFallback, Session
-from dray.compose.types import COMPLETED, FileSystem, LoadRequest, Position, Problem, Rejected
+from dray.compose.types import COMPLETED, FileSystem, LoadRequest, Position, Problem
 
-__all__ = ["Canonical", "ReadResult", "canonicalise", "read_project"]
+__all__ = ["Canonical", "ReadResult", "read_project"]
 
 _PLACEHOLDER_NAME: Final = "project"  # placeholder while the project's name is invalid
 
@@ -86,23 +86,10 @@ class ReadResult:
         return self.redactor.redact(self.problems.sorted())
 
 
-def canonicalise(request: LoadRequest, files: FileSystem) -> Canonical | Rejected:
+def read_project(request: LoadRequest, files: FileSystem) -> ReadResult:
     """Load, merge, check and normalise the files of a project.
 
-    Never raises for what a file says.
-
-    Args:
-        request: What to load, and how.
-        files: Where files are read.
-    """
-    reading = read_project(request, files)
-    if reading.problems or reading.canonical is None:
-        return Rejected(reading.sorted_problems())
-    return reading.canonical
-
-
-def read_project(request: LoadRequest, files: FileSystem) -> ReadResult:
-    """Like `canonicalise`, but also return the valid part of a project that has problems.
+    Problems in the files are returned together with the valid part of the project, never raised.
 
     Args:
         request: What to load, and how.

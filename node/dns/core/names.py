@@ -19,7 +19,6 @@ __all__ = [
     "ZONE",
     "ZONE_LABELS",
     "Labels",
-    "labels_of",
     "node_name",
     "reverse_address",
     "service_name",
@@ -38,11 +37,6 @@ NODE: Final = "node"  # names of nodes are below it; a project of this name lose
 TASKS: Final = "tasks"  # before a service's name: all its replicas, also where it has a VIP
 _V4_LABELS: Final = 4
 _V6_LABELS: Final = 32
-
-
-def labels_of(text: str) -> Labels:
-    """Split a dotted name into labels, ignoring a trailing dot."""
-    return tuple(label for label in text.lower().rstrip(".").split(".") if label)
 
 
 def text_of(labels: Labels) -> str:

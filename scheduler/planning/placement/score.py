@@ -39,10 +39,8 @@ __all__ = [
     "device_for",
     "devices_after",
     "make_mix",
-    "score_rows",
     "scoring_amounts",
     "steps_lost",
-    "value_rows",
 ]
 
 KINDS_MAX: Final = 32
@@ -165,38 +163,6 @@ def make_mix(columns: Columns, kinds: list[Demand], weights: list[float]) -> Tas
         has_gpus=bool(counts.any()),
         has_models=bool((models[kept][counts[: len(kept)] > 0] != -1).any()),
     )
-
-
-def value_rows(columns: Columns, rows: NDArray[np.intp], mix: TaskMix) -> NDArray[np.float64]:
-    """Return the value of the free amounts of these rows for the mix: float64[len(rows)]."""
-    room = scoring_amounts(columns.free[rows])
-    return capacity_value(room, columns.gpu_free[rows], columns.gpu_model[rows], mix)
-
-
-def score_rows(
-    columns: Columns,
-    rows: NDArray[np.intp],
-    demand: Demand,
-    mix: TaskMix,
-    values: NDArray[np.float64] | None = None,
-) -> NDArray[np.int64]:
-    """Return the loss, in whole steps, of each row that takes the task: int64[len(rows)].
-
-    `placement_state` computes the same for many tasks, from columns that it keeps.
-
-    Args:
-        columns: The cluster.
-        rows: Rows on which the task fits; the score of another row means nothing.
-        demand: The task.
-        mix: The cluster's mix of tasks.
-        values: `value_rows` of these rows, if the caller has them.
-    """
-    devices = columns.gpu_free[rows]
-    if demand.gpu_count:
-        devices = devices_after(devices, demand.gpu_count, demand.gpu_millis)
-    left = scoring_amounts(columns.free[rows] - demand.amounts)
-    before = value_rows(columns, rows, mix) if values is None else values
-    return steps_lost(before, capacity_value(left, devices, columns.gpu_model[rows], mix))
 
 
 def device_for(devices: NDArray[np.int64], demand: Demand) -> NDArray[np.intp]:

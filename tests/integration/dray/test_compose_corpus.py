@@ -13,10 +13,10 @@ from typing import Any, Final
 import pytest
 
 from dray.compose import LoadRequest, Rejected
-from dray.compose.canonical.config import canonicalise
 from dray.compose.canonical.shape import json_view
 from dray.compose.parse.tree import plain
 from dray.files import DiskFiles
+from tests.compose_cases.files import canonicalise
 
 _CORPUS: Final = Path(__file__).parents[4] / "shared" / "compose"
 _SECONDS_MAX: Final = 5.0

@@ -1,7 +1,7 @@
 """Translates a container request into the body of Docker's `POST /containers/create`.
 
 `create_body` maps a `ContainerRequest` to the body of `POST /containers/create`. Each field of the
-spec is mapped, listed in `HANDLED_ELSEWHERE`, or refused with a reason. Docker ignores fields that
+spec is mapped, applied by another part of the node, or refused. Docker ignores fields that
 it does not know, so values that the engine's API version does not support are refused here.
 """
 
@@ -11,7 +11,6 @@ import math
 import posixpath
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from types import MappingProxyType
 from typing import Final, TypeAlias, assert_never
 
 from dray.model import (
@@ -40,7 +39,6 @@ from dray.node.runtime.interface import (
 
 __all__ = [
     "API_OLDEST",
-    "HANDLED_ELSEWHERE",
     "LABEL_CLUSTER_ID",
     "LABEL_TASK_VOLUMES",
     "ApiVersion",
@@ -83,22 +81,6 @@ _RECURSIVE: Final = frozenset({"", "enabled", "disabled", "writable", "readonly"
 Json: TypeAlias = "bool | int | float | str | Sequence[Json] | Mapping[str, Json] | None"
 Fields: TypeAlias = dict[str, Json]
 
-HANDLED_ELSEWHERE: Final[Mapping[str, str]] = MappingProxyType(
-    {
-        "image.pull_policy": "Runtime.pull",
-        "image.pull_refresh_after_s": "Runtime.pull",
-        "post_start": "the node runs them through Runtime.exec",
-        "pre_stop": "the node runs them through Runtime.exec",
-        "placeholders": "the node has filled them in",
-        "engine_socket": "the node has chosen the mount",
-        **{
-            f"{kind}.{field}": "the node writes the file with them"
-            for kind in ("configs", "secrets")
-            for field in ("uid", "gid", "mode")
-        },
-    }
-)
-"""Fields of `ContainerSpec` that are not part of the create request, and who implements them."""
 
 _NANOSECONDS: Final = 1_000_000_000
 _NANO_CPUS_PER_MILLI: Final = 1_000_000

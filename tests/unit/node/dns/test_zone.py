@@ -12,10 +12,10 @@ from dray.model import (
     ServiceKey,
     ServiceRevision,
 )
-from dray.node.dns.core.names import labels_of, stack_names
+from dray.node.dns.core.names import stack_names
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient
 from dray.node.gossip.core.facts.packing import pack_service
-from tests.dns_world import WEB, World, an_asker, an_endpoint, texts
+from tests.dns_world import WEB, World, an_asker, an_endpoint, labels_of, texts
 
 DB = ServiceKey("shop", "my_db")
 SHOP = an_asker("shop")

@@ -28,7 +28,6 @@ from dray.model import (
     VolumeOptions,
 )
 from dray.node.runtime.docker.core.create_request import (
-    HANDLED_ELSEWHERE,
     CreateBody,
     create_body,
     identity_from_labels,
@@ -76,6 +75,21 @@ PARTS: Mapping[str, type] = {
     "request.devices": DeviceRequest,
 }
 REQUEST_FIELDS_TESTED_ALONE = {"name", "spec", "network"}
+
+# Fields of `ContainerSpec` that are not part of the create request, and who implements them.
+HANDLED_ELSEWHERE = {
+    "image.pull_policy": "Runtime.pull",
+    "image.pull_refresh_after_s": "Runtime.pull",
+    "post_start": "the node runs them through Runtime.exec",
+    "pre_stop": "the node runs them through Runtime.exec",
+    "placeholders": "the node has filled them in",
+    "engine_socket": "the node has chosen the mount",
+    **{
+        f"{kind}.{field}": "the node writes the file with them"
+        for kind in ("configs", "secrets")
+        for field in ("uid", "gid", "mode")
+    },
+}
 
 
 def made(row: Row) -> CreateBody | Refused:

@@ -17,9 +17,8 @@ from dray.scheduler.planning.placement.score import (
     Demand,
     device_for,
     make_mix,
-    score_rows,
-    value_rows,
 )
+from tests.reference_score import score_rows, value_rows
 
 UNLIMITED = int(np.iinfo(np.int64).max)
 
