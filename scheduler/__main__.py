@@ -37,7 +37,7 @@ def main(action: str, arguments: Sequence[str]) -> int:
         for setting in settings.describe():
             print(f"{setting.name} = {setting.value}  # {setting.source}")
         return 0
-    from dray.scheduler.server import Server  # `config` does without it
+    from dray.scheduler.server import Server  # not needed for `config`
 
     configure(level=settings.log_level, log_format=settings.log_format)
     limit_heaps()

@@ -40,7 +40,7 @@ KNOWN_MAX: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class ManagerParts:
-    """What `AbsentManagers` works with.
+    """The dependencies of `AbsentManagers`.
 
     Attributes:
         address: This scheduler's address.
@@ -78,7 +78,7 @@ class AbsentManagers:
         """Do nothing before `run`."""
         self._parts = parts
         self.has_compared = asyncio.Event()
-        self._successor: HostPort | None = None
+        self._superseded_by: HostPort | None = None
 
     async def run(self) -> None:
         """Compare until cancelled.
@@ -87,28 +87,30 @@ class AbsentManagers:
             FailedPrecondition: This manager is superseded.
         """
         parts = self._parts
-        saved = await asyncio.to_thread(_read_known, parts.known_file)
+        saved = await asyncio.to_thread(_read_known_managers, parts.known_file)
         known, pruned_at_s = dict(saved), parts.clock.monotonic_s()
         while True:
             snapshot = await parts.mirror.wait_changed(StoreRevision(0))
-            cluster, present = snapshot.cluster, _addresses(snapshot) - {parts.address}
+            cluster, present = snapshot.cluster, _scheduler_addresses(snapshot) - {parts.address}
             # At a start, the records of lost schedulers are there until their leases expire.
             absent = known.keys() - present if self.has_compared.is_set() else set(known)
             known.update(dict.fromkeys(sorted(present, key=str), cluster.generation))
-            await asyncio.gather(*(self._compare(peer, cluster, known) for peer in absent))
-            if self._successor is not None:
+            await asyncio.gather(
+                *(self._compare_with_peer(peer, cluster, known) for peer in absent)
+            )
+            if self._superseded_by is not None:
                 await asyncio.to_thread(parts.stop_etcd)
                 raise FailedPrecondition(
-                    f"the cluster was recovered at {self._successor.host} without this manager"
+                    f"the cluster was recovered at {self._superseded_by.host} without this manager"
                 )
             self.has_compared.set()
             if absent and parts.clock.monotonic_s() - pruned_at_s >= PRUNE_EVERY_S:
                 pruned_at_s = parts.clock.monotonic_s()
-                await self._forget_removed(known, cluster.generation)
+                await self._forget_removed_managers(known, cluster.generation)
             known = dict(sorted(known.items(), key=lambda item: item[0] in present)[-KNOWN_MAX:])
             if known != saved:
-                with contextlib.suppress(DrayError):  # the disk is full: tried again
-                    await asyncio.to_thread(_write_known, parts.known_file, known)
+                with contextlib.suppress(DrayError):  # the disk is full: retried later
+                    await asyncio.to_thread(_write_known_managers, parts.known_file, known)
                     saved = dict(known)
             await sleep_in_step(parts.clock, INTERVAL_S)
 
@@ -119,7 +121,10 @@ class AbsentManagers:
             Unavailable: This scheduler does not know its own generation yet.
         """
         parts = self._parts
-        if generation <= parts.mirror.snapshot.cluster.generation or self._successor is not None:
+        if (
+            generation <= parts.mirror.snapshot.cluster.generation
+            or self._superseded_by is not None
+        ):
             return
         with contextlib.suppress(DrayError, TimeoutError):  # without quorum the mirror counts
             async with asyncio.timeout(TIMEOUT_S / 2):
@@ -130,9 +135,9 @@ class AbsentManagers:
             await asyncio.to_thread(mark_superseded, parts.etcd_data, peer)
         except DrayError as error:  # it stops anyway, and compares again at its next start
             parts.log.warning("etcd's data is not marked as superseded", error=str(error))
-        self._successor = peer
+        self._superseded_by = peer
 
-    async def _compare(
+    async def _compare_with_peer(
         self, peer: HostPort, cluster: ClusterRecord, known: dict[HostPort, int]
     ) -> None:
         generation = await self._parts.compare(peer, cluster)
@@ -143,7 +148,7 @@ class AbsentManagers:
             del known[peer]
         await self.note_generation(generation, peer)
 
-    async def _forget_removed(self, known: dict[HostPort, int], generation: int) -> None:
+    async def _forget_removed_managers(self, known: dict[HostPort, int], generation: int) -> None:
         """Forget managers that were removed from this etcd; they cannot form a quorum again."""
         with contextlib.suppress(DrayError, TimeoutError):
             async with asyncio.timeout(TIMEOUT_S):
@@ -179,7 +184,7 @@ async def wait_for_address(address: str, clock: Clock, log: Logger) -> None:
         await clock.sleep(INTERVAL_S)
 
 
-def _addresses(snapshot: Snapshot) -> set[HostPort]:
+def _scheduler_addresses(snapshot: Snapshot) -> set[HostPort]:
     addresses = set()
     for text in snapshot.scheduler_addresses:
         with contextlib.suppress(InvalidRequest):  # written by a newer version in another format
@@ -187,7 +192,7 @@ def _addresses(snapshot: Snapshot) -> set[HostPort]:
     return addresses
 
 
-def _read_known(path: Path) -> dict[HostPort, int]:
+def _read_known_managers(path: Path) -> dict[HostPort, int]:
     """Return the generation in which each scheduler was last seen."""
     try:
         stored = json.loads(path.read_bytes())
@@ -196,5 +201,5 @@ def _read_known(path: Path) -> dict[HostPort, int]:
         return {}
 
 
-def _write_known(path: Path, known: dict[HostPort, int]) -> None:
+def _write_known_managers(path: Path, known: dict[HostPort, int]) -> None:
     write_file(path, json.dumps({str(peer): seen_in for peer, seen_in in known.items()}).encode())

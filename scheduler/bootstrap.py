@@ -111,10 +111,8 @@ async def bootstrap_in_store(
     cluster, keyring = new_cluster(
         ranges, ids=ids, random_bytes=secrets.token_bytes, now_unix_s=now_unix_s
     )
-    beginning = BootstrapRecords(
-        cluster, keyring, Authority.new(now_unix_s), store_authority, admin
-    )
-    return await write_bootstrap_records(store, sealer, beginning, now_unix_s)
+    records = BootstrapRecords(cluster, keyring, Authority.new(now_unix_s), store_authority, admin)
+    return await write_bootstrap_records(store, sealer, records, now_unix_s)
 
 
 async def write_bootstrap_records(

@@ -83,7 +83,7 @@ TOKEN_TTL_S: Final = 3_600.0  # long enough for a node that is rebooting
 ANNOUNCE_TIMEOUT_S: Final = 60.0  # after an interrupted attempt, schedulers must start first
 SCHEDULER_EXIT_TIMEOUT_S: Final = 30.0  # long enough for a killed scheduler's lease to expire
 POLL_INTERVAL_S: Final = 0.1
-_OVERHEAD_BYTES: Final = 1_024  # of a write beside its value
+_WRITE_OVERHEAD_BYTES: Final = 1_024  # of a write beside its value
 # These records belong to running schedulers or to the replaced secrets keys, or are recreated.
 _SKIPPED_KINDS: Final = frozenset(
     {
@@ -134,12 +134,12 @@ async def migrate_cluster(
     try:
         if (await new.get(CLUSTER)).item is not None:
             return await read_bootstrapped_cluster(new, sealer)
-        opener = NO_SEALER
+        old_sealer = NO_SEALER
         if settings.secrets_key is not None:  # read early: a systemd credential goes with its unit
-            opener = Sealer(await asyncio.to_thread(read_keys, settings.secrets_key))
+            old_sealer = Sealer(await asyncio.to_thread(read_keys, settings.secrets_key))
         old = _open_old_store(settings)
         try:
-            return await migrate_between_stores(Stores(old, opener, new, sealer), target, clock)
+            return await migrate_between_stores(Stores(old, old_sealer, new, sealer), target, clock)
         finally:
             await old.close()
     finally:
@@ -180,7 +180,9 @@ async def migrate_between_stores(
     authority = Authority.new(now_unix_s)
     worker, manager = (Token.new(authority.key.public_key()) for _ in range(2))
     await reopen(stores.old)  # undo an interrupted attempt
-    await _announce(stores.old, MoveRecord(str(target.scheduler), worker.text, manager.text), clock)
+    await _announce_to_nodes(
+        stores.old, MoveRecord(str(target.scheduler), worker.text, manager.text), clock
+    )
     try:
         await close(stores.old, clock)
         cluster, keyring = await copy(stores)
@@ -188,10 +190,10 @@ async def migrate_between_stores(
             _token_record(worker, TokenKind.WORKER, target.admin, now_unix_s),
             _token_record(manager, TokenKind.MANAGER, target.admin, now_unix_s),
         )
-        beginning = BootstrapRecords(
+        records = BootstrapRecords(
             cluster, keyring, authority, target.store_authority, target.admin, tokens
         )
-        return await write_bootstrap_records(stores.new, stores.sealer, beginning, now_unix_s)
+        return await write_bootstrap_records(stores.new, stores.sealer, records, now_unix_s)
     except BaseException:
         await asyncio.shield(_roll_back(stores))
         raise
@@ -209,7 +211,7 @@ def _token_record(token: Token, kind: TokenKind, admin: str, now_unix_s: float) 
     return TokenRecord(join_token, token_ca.pem)
 
 
-async def _announce(store: Store, record: MoveRecord, clock: Clock) -> None:
+async def _announce_to_nodes(store: Store, record: MoveRecord, clock: Clock) -> None:
     """Have the leader send the new address and join tokens to all nodes, and wait for it.
 
     Raises:
@@ -250,7 +252,7 @@ async def close(store: Store, clock: Clock) -> None:
     if item is None:
         if (await store.get(MOVED)).item is None:
             raise FailedPrecondition("there is no cluster in the scheduler's etcd")
-        return  # by an earlier try
+        return  # closed by an earlier attempt
     compare = Compare(CLUSTER, CompareField.MOD_REVISION, item.mod_revision)
     writes = (Put(MOVED, item.value), Delete(CLUSTER), Delete(LEADER))
     outcome = await store.commit(Txn((compare,), writes))
@@ -303,7 +305,7 @@ async def copy(stores: Stores) -> tuple[ClusterRecord, KeyringRecord]:
         DrayError: Those of both stores.
     """
     old, new = stores.old, stores.new
-    leftovers = (await new.list(ROOT)).items  # by an earlier try
+    leftovers = (await new.list(ROOT)).items  # of an earlier attempt
     await _commit_in_batches(new, (Delete(item.key) for item in leftovers))
     listing = await old.list(ROOT)
     items = {item.key: item for item in listing.items}
@@ -371,7 +373,7 @@ async def _commit_in_batches(store: Store, operations: Iterable[Operation]) -> N
     batch: list[Operation] = []
     size_bytes = 0
     for operation in operations:
-        operation_bytes = _OVERHEAD_BYTES + (
+        operation_bytes = _WRITE_OVERHEAD_BYTES + (
             len(operation.value) if isinstance(operation, Put) else 0
         )
         if batch and (len(batch) == TXN_KEYS_MAX or size_bytes + operation_bytes > TXN_BYTES_MAX):

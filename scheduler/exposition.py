@@ -24,7 +24,7 @@ class MetricsCollector(Collector):
     def __init__(self, metrics: Metrics, since_unix_s: float) -> None:
         """Export `metrics`, which have been counted since `since_unix_s`."""
         self._metrics = metrics
-        self._since_unix_s = since_unix_s
+        self._created_unix_s = since_unix_s
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
@@ -40,7 +40,7 @@ class MetricsCollector(Collector):
         if metric.is_counter:
             counter = CounterMetricFamily(name, metric.text, labels=metric.names)
             for labels, value in values.items():
-                counter.add_metric(labels, value, created=self._since_unix_s)
+                counter.add_metric(labels, value, created=self._created_unix_s)
             return counter
         gauge = GaugeMetricFamily(name, metric.text, labels=metric.names)
         for labels, value in values.items():
@@ -53,5 +53,5 @@ class MetricsCollector(Collector):
         histogram = HistogramMetricFamily(name, metric.text)
         buckets = [(bound, float(total)) for bound, total in zip(bounds, totals, strict=True)]
         histogram.add_metric([], buckets, metric.sum_s)
-        histogram.add_sample(f"{name}_created", {}, self._since_unix_s)
+        histogram.add_sample(f"{name}_created", {}, self._created_unix_s)
         return histogram

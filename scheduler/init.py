@@ -61,7 +61,7 @@ NODE_PREFIX_LENGTHS: Final = range(20, 28)  # a /27 has 28 addresses for tasks, 
 NODES_MIN: Final = 2  # a range for one node is a mistake: no second one could join
 _RESTORED_REASON: Final = "the cluster was restored from a backup that was made while it ran"
 VIP_PREFIX_LENGTH_MAX: Final = 24  # 254 services
-_DEFAULTS: Final = ClusterRecord(ClusterId(""))
+_DEFAULT_CLUSTER: Final = ClusterRecord(ClusterId(""))
 _PROBE_KEY: Final = "/dray/init/probe"  # outside of what schedulers read
 _PROBE_TTL_S: Final = 10
 
@@ -76,9 +76,9 @@ class Ranges:
         node_prefix_length: Prefix length of a node's subnet.
     """
 
-    range_cidr: str = _DEFAULTS.range_cidr
-    vip_range_cidr: str = _DEFAULTS.vip_range_cidr
-    node_prefix_length: int = _DEFAULTS.node_prefix_length
+    range_cidr: str = _DEFAULT_CLUSTER.range_cidr
+    vip_range_cidr: str = _DEFAULT_CLUSTER.vip_range_cidr
+    node_prefix_length: int = _DEFAULT_CLUSTER.node_prefix_length
 
 
 def ranges_with_defaults(
@@ -86,9 +86,9 @@ def ranges_with_defaults(
 ) -> Ranges:
     """Return the ranges that were asked for; None: the default."""
     return Ranges(
-        range_cidr or _DEFAULTS.range_cidr,
-        vip_range_cidr or _DEFAULTS.vip_range_cidr,
-        node_prefix_length or _DEFAULTS.node_prefix_length,
+        range_cidr or _DEFAULT_CLUSTER.range_cidr,
+        vip_range_cidr or _DEFAULT_CLUSTER.vip_range_cidr,
+        node_prefix_length or _DEFAULT_CLUSTER.node_prefix_length,
     )
 
 
@@ -219,11 +219,11 @@ async def raise_generation(store: Store, above: int = 0) -> ClusterRecord:
         FailedPrecondition: The store holds no cluster.
         RevisionConflict: The record was changed at the same time. Nothing was changed.
     """
-    item = await _cluster_item(store)
+    item = await _read_cluster_item(store)
     cluster = decode_as(item, ClusterRecord)
     raised = dataclasses.replace(cluster, generation=max(cluster.generation, above) + 1)
     runs = await _stop_job_runs(store)
-    await _restamp_assignments(store, raised.generation, runs)
+    await _rewrite_assignment_epochs(store, raised.generation, runs)
     txn = Txn(
         (Compare(CLUSTER, CompareField.MOD_REVISION, item.mod_revision),),
         (Put(CLUSTER, encode(raised)),),
@@ -254,7 +254,9 @@ async def _stop_job_runs(store: Store) -> set[ServiceKey]:
     return runs
 
 
-async def _restamp_assignments(store: Store, generation: int, without: Set[ServiceKey]) -> None:
+async def _rewrite_assignment_epochs(
+    store: Store, generation: int, without: Set[ServiceKey]
+) -> None:
     """Rewrite assignments with a new generation; nodes reject those older than they have seen.
 
     Tasks of the services in `without` are removed. Any that still run are left to finish.
@@ -267,7 +269,7 @@ async def _restamp_assignments(store: Store, generation: int, without: Set[Servi
             await store.commit(Txn((), (Put(item.key, encode(renewed)),)))
 
 
-async def _cluster_item(store: Store) -> Item:
+async def _read_cluster_item(store: Store) -> Item:
     item = (await store.get(CLUSTER)).item
     if item is None:
         raise FailedPrecondition("there is no cluster in this etcd", hint=NO_CLUSTER_HINT)

@@ -70,22 +70,26 @@ class Metrics:
 
     def __init__(self) -> None:
         """Start at zero."""
-        self._leading = _unlabelled("1 while this scheduler leads")
-        self._rounds = _unlabelled("Rounds of the leader", is_counter=True)
-        self._round_s = DurationHistogram("Time of a round, planning and commits")
-        self._commit_s = DurationHistogram("Time of one transaction of the leader")
-        self._conflicts = _unlabelled("Commits that found another writer", is_counter=True)
-        self._tasks = ScalarMetric(
+        self._is_leader_gauge = _metric_without_labels("1 while this scheduler leads")
+        self._rounds = _metric_without_labels("Rounds of the leader", is_counter=True)
+        self._round_duration = DurationHistogram("Time of a round, planning and commits")
+        self._commit_duration = DurationHistogram("Time of one transaction of the leader")
+        self._commit_conflicts = _metric_without_labels(
+            "Commits that found another writer", is_counter=True
+        )
+        self._task_actions = ScalarMetric(
             "Tasks that the leader created, stopped or moved", ("action",), is_counter=True
         )
-        self._unplaced = _unlabelled("Slots without room, in the last round")
-        self._revision = _unlabelled("Revision of the store in this copy")
+        self._unplaced_slots = _metric_without_labels("Slots without room, in the last round")
+        self._store_revision = _metric_without_labels("Revision of the store in this copy")
         self._store_bytes = ScalarMetric("Database of an etcd server", ("server", "part"))
         self._store_healthy = ScalarMetric(
             "1 while an etcd server answers and has no alarm", ("server",)
         )
-        self._nodes = ScalarMetric("Nodes by condition, as the leader sees them", ("condition",))
-        self._scaled = ScalarMetric(
+        self._nodes_by_condition = ScalarMetric(
+            "Nodes by condition, as the leader sees them", ("condition",)
+        )
+        self._autoscaled_replicas = ScalarMetric(
             "Replicas of services that are scaled automatically: as decided, and the bounds",
             ("project", "service", "number"),
         )
@@ -98,44 +102,44 @@ class Metrics:
     def families(self) -> Mapping[str, ScalarMetric | DurationHistogram]:
         """All metrics, by their names after `dray_scheduler_`."""
         return {
-            "leading": self._leading,
+            "leading": self._is_leader_gauge,
             "rounds": self._rounds,
-            "round_seconds": self._round_s,
-            "commit_seconds": self._commit_s,
-            "conflicts": self._conflicts,
-            "tasks": self._tasks,
-            "unplaced_slots": self._unplaced,
-            "store_revision": self._revision,
+            "round_seconds": self._round_duration,
+            "commit_seconds": self._commit_duration,
+            "conflicts": self._commit_conflicts,
+            "tasks": self._task_actions,
+            "unplaced_slots": self._unplaced_slots,
+            "store_revision": self._store_revision,
             "store_bytes": self._store_bytes,
             "store_healthy": self._store_healthy,
-            "nodes": self._nodes,
-            "scaled_replicas": self._scaled,
+            "nodes": self._nodes_by_condition,
+            "scaled_replicas": self._autoscaled_replicas,
             "scaling_load": self._load,
         }
 
     def set_leading(self, is_leading: bool) -> None:
         """Note whether this scheduler leads."""
-        self._leading.set(float(is_leading))
+        self._is_leader_gauge.set(float(is_leading))
 
     def set_revision(self, revision: int) -> None:
         """Note the store revision of the copy in memory."""
-        self._revision.set(revision)
+        self._store_revision.set(revision)
 
     def observe_commit(self, duration_s: float) -> None:
         """Count one transaction."""
-        self._commit_s.observe(duration_s)
+        self._commit_duration.observe(duration_s)
 
     def observe_round(self, status: RoundStatus) -> None:
         """Count one round."""
         self._rounds.add(1)
-        self._round_s.observe(status.duration_s)
-        self._conflicts.add(status.conflicts)
-        self._unplaced.set(status.unplaced)
+        self._round_duration.observe(status.duration_s)
+        self._commit_conflicts.add(status.conflicts)
+        self._unplaced_slots.set(status.unplaced)
 
     def observe_tasks(self, *, created: int, stopped: int, moved: int) -> None:
         """Count the tasks that one transaction has changed."""
         for action, count in (("created", created), ("stopped", stopped), ("moved", moved)):
-            self._tasks.add(count, action)
+            self._task_actions.add(count, action)
 
     def observe_store(self, status: StoreStatus) -> None:
         """Record size and health of the etcd members, dropping those no longer listed."""
@@ -161,14 +165,14 @@ class Metrics:
                     load[*service, recommendation.target] = (
                         recommendation.measured / recommendation.goal
                     )
-        self._scaled.values, self._load.values = scaled, load
+        self._autoscaled_replicas.values, self._load.values = scaled, load
 
     def observe_nodes(self, counts: dict[NodeCondition, int]) -> None:
         """Note how many nodes are in each condition."""
         for condition in NodeCondition:
-            self._nodes.set(counts.get(condition, 0), condition.name.lower())
+            self._nodes_by_condition.set(counts.get(condition, 0), condition.name.lower())
 
 
-def _unlabelled(text: str, *, is_counter: bool = False) -> ScalarMetric:
+def _metric_without_labels(text: str, *, is_counter: bool = False) -> ScalarMetric:
     """Return a metric without labels, at zero."""
     return ScalarMetric(text, is_counter=is_counter, values={(): 0.0})

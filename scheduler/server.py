@@ -109,7 +109,7 @@ ELECTION_TIMEOUT_FRACTION: Final = 0.4  # fraction of the lease TTL
 
 
 @dataclass(frozen=True, slots=True)
-class _Parts:
+class _Components:
     """The parts that live as long as the scheduler."""
 
     store: EtcdStore
@@ -133,10 +133,10 @@ class Server:
         self._rng = random.Random()
         self._ids = RandomIds(secrets.randbits)
         self._metrics = Metrics()
-        self._began_unix_s = self._clock.unix_s()
-        self._stores: weakref.WeakSet[EtcdStore] = weakref.WeakSet()
+        self._started_unix_s = self._clock.unix_s()
+        self._etcd_clients: weakref.WeakSet[EtcdStore] = weakref.WeakSet()
         self._etcd_tls: Tls | None = None  # the current client certificate for etcd
-        self._absent: AbsentManagers | None = None  # only with a managed etcd
+        self._generation_checker: AbsentManagers | None = None  # only with a managed etcd
 
     async def run(self) -> None:
         """Serve, campaign and lead until cancelled.
@@ -147,9 +147,9 @@ class Server:
             DrayError: An error that a restart does not fix; the message says what to do.
         """
         settings = self._settings
-        if (files := self._etcd_files) is not None:
+        if (files := self._etcd_tls_files) is not None:
             stop = partial(stop_etcd, files)
-            await wait_while_superseded(_etcd_data(files), stop, self._clock, self._log)
+            await wait_while_superseded(_etcd_data_dir(files), stop, self._clock, self._log)
         tls = await _read_tls(settings.tls_files)
         self._etcd_tls = await asyncio.to_thread(self._read_etcd_tls)
         state_file = await asyncio.to_thread(StateFile.open, settings.data_dir, self._ids)
@@ -160,9 +160,9 @@ class Server:
             if files is not None and certificates is not None and certificates.has_store:
                 if is_ip(settings.advertise.host):
                     await wait_for_address(settings.advertise.host, self._clock, self._log)
-                self._absent = self._absent_managers(parts, files, certificates)
-            await stack.enter_async_context(self._serving(parts, state_file, tls, certificates))
-            metrics = MetricsServer(self._make_exposition, settings.metrics_listen)
+                self._generation_checker = self._new_generation_checker(parts, files, certificates)
+            await stack.enter_async_context(self._serve_grpc(parts, state_file, tls, certificates))
+            metrics = MetricsServer(self._new_metrics_collector, settings.metrics_listen)
             await asyncio.to_thread(metrics.start)
             stack.callback(metrics.stop)
             self._log.info(
@@ -171,10 +171,10 @@ class Server:
                 address=str(settings.advertise),
                 version=__version__,
             )
-            await self._supervise(parts, state_file, certificates)
+            await self._run_background_loops(parts, state_file, certificates)
 
     @property
-    def _etcd_files(self) -> TlsFiles | None:
+    def _etcd_tls_files(self) -> TlsFiles | None:
         """The client TLS files for etcd; None if it uses a password or no authentication."""
         settings = self._settings
         if settings.etcd_ca is None or settings.etcd_cert is None or settings.etcd_key is None:
@@ -182,7 +182,7 @@ class Server:
         return TlsFiles(settings.etcd_cert, settings.etcd_key, settings.etcd_ca)
 
     def _read_etcd_tls(self) -> Tls | None:
-        if (files := self._etcd_files) is not None:
+        if (files := self._etcd_tls_files) is not None:
             return files.read()
         authority = self._settings.etcd_ca
         return None if authority is None else read_authority(authority)
@@ -190,40 +190,46 @@ class Server:
     async def _set_etcd_tls(self, tls: Tls) -> None:
         """Switch all etcd clients to new certificates."""
         self._etcd_tls = tls
-        for store in tuple(self._stores):
+        for store in tuple(self._etcd_clients):
             await store.show(tls)
 
     @contextlib.asynccontextmanager
-    async def _parts(self, memory: StateFile) -> AsyncIterator[_Parts]:
+    async def _parts(self, state_file: StateFile) -> AsyncIterator[_Components]:
         """Make the parts that live as long as the scheduler."""
         sealer = await _read_sealer(self._settings.secrets_key)
         ttl_s = math.ceil(self._settings.lease_ttl_s)
         call_s = ttl_s * ELECTION_TIMEOUT_FRACTION
         # Half the timeout per server: a slow disk responds late, and retries make it slower.
         half_s = call_s / 2
-        quick = EtcdTimeouts(
+        election_timeouts = EtcdTimeouts(
             call_s, attempt_s=half_s, write_s=call_s, idempotent_write_s=half_s, connect_s=half_s
         )
-        store, election_store = self._new_store_client(None), self._new_store_client(quick)
+        store, election_store = (
+            self._new_store_client(None),
+            self._new_store_client(election_timeouts),
+        )
         keeper = LeaseKeeper(
-            lambda: self._new_store_client(quick), ttl_s=ttl_s, clock=self._clock, log=self._log
+            lambda: self._new_store_client(election_timeouts),
+            ttl_s=ttl_s,
+            clock=self._clock,
+            log=self._log,
         )
         executor = ThreadPoolExecutor(1, thread_name_prefix="plan")
         mirror = Mirror(store, clock=self._clock, rng=self._rng, log=self._log)
-        candidate = Candidate(memory.scheduler_id, self._settings.advertise, __version__)
+        candidate = Candidate(state_file.scheduler_id, self._settings.advertise, __version__)
         election = Election(
             candidate,
             store=election_store,
             mirror=mirror,
-            memory=memory,
+            memory=state_file,
             ttl_s=ttl_s,
             clock=self._clock,
             log=self._log,
             keeper=keeper,
         )
-        leadership = SchedulerLeadership(mirror, memory.scheduler_id)
+        leadership = SchedulerLeadership(mirror, state_file.scheduler_id)
         nodes = NodeService(
-            SchedulerIdentity(memory.scheduler_id, __version__),
+            SchedulerIdentity(state_file.scheduler_id, __version__),
             store=store,
             snapshot=lambda: mirror.snapshot,
             wait_revision=mirror.wait_revision,
@@ -235,13 +241,13 @@ class Server:
             log=self._log,
         )
         secrets_keys = (
-            SecretsKeys(sealer, path, memory.scheduler_id, store, self._log)
+            SecretsKeys(sealer, path, state_file.scheduler_id, store, self._log)
             if (path := self._settings.secrets_key) is not None
             else None
         )
         try:
             async with keeper.running():
-                yield _Parts(
+                yield _Components(
                     store, mirror, election, leadership, nodes, executor, sealer, secrets_keys
                 )
         finally:
@@ -249,7 +255,9 @@ class Server:
             await election_store.close()
             await store.close()
 
-    async def _load_certificates(self, parts: _Parts, memory: StateFile) -> Certificates | None:
+    async def _load_certificates(
+        self, parts: _Components, state_file: StateFile
+    ) -> Certificates | None:
         """Return the certificate issuer; None if the cluster has no CA.
 
         A scheduler that listens beyond loopback without TLS files or `insecure` needs the issuer,
@@ -277,15 +285,15 @@ class Server:
             return None
         record = decode_as(item, AuthorityRecord)
         return Certificates(
-            memory.scheduler_id,
+            state_file.scheduler_id,
             parts.sealer,
             self._clock.unix_s,
             record,
             self._settings.certificate_life_s,
         )
 
-    def _absent_managers(
-        self, parts: _Parts, files: TlsFiles, certificates: Certificates
+    def _new_generation_checker(
+        self, parts: _Components, files: TlsFiles, certificates: Certificates
     ) -> AbsentManagers:
         """Build the check that stops this manager if the cluster was recovered without it."""
         address = self._settings.advertise
@@ -302,7 +310,7 @@ class Server:
             ManagerParts(
                 address,
                 self._settings.data_dir / "managers.json",
-                _etcd_data(files),
+                _etcd_data_dir(files),
                 parts.store,
                 parts.mirror,
                 compare,
@@ -313,16 +321,16 @@ class Server:
             )
         )
 
-    async def _campaign(self, parts: _Parts) -> None:
+    async def _campaign(self, parts: _Components) -> None:
         """Take part in elections, once it is known that no other manager has superseded this."""
-        if self._absent is not None:
-            await self._absent.has_compared.wait()
-        await parts.election.run(lambda term: self._lead(parts, term))
+        if self._generation_checker is not None:
+            await self._generation_checker.has_compared.wait()
+        await parts.election.run(lambda term: self._run_leader_term(parts, term))
 
     def _new_store_client(self, limits: EtcdTimeouts | None) -> EtcdStore:
         password = self._settings.etcd_password.get_secret_value()
         # A client created later starts with the servers that the others have discovered.
-        known = next((client.addresses for client in tuple(self._stores)), None)
+        known = next((client.addresses for client in tuple(self._etcd_clients)), None)
         store = EtcdStore(
             known or [url.address for url in self._settings.etcd],
             self._etcd_tls,
@@ -332,14 +340,14 @@ class Server:
             log=self._log,
             login=Login(user, password) if (user := self._settings.etcd_user) else None,
         )
-        self._stores.add(store)
+        self._etcd_clients.add(store)
         return store
 
     @contextlib.asynccontextmanager
-    async def _serving(
+    async def _serve_grpc(
         self,
-        parts: _Parts,
-        memory: StateFile,
+        parts: _Components,
+        state_file: StateFile,
         tls: Tls | None,
         certificates: Certificates | None,
     ) -> AsyncIterator[None]:
@@ -354,9 +362,9 @@ class Server:
             return client_channel(address, client_tls, insecure=settings.insecure)
 
         has_store = certificates is not None and certificates.has_store
-        runs_store = has_store and self._etcd_files is not None
+        runs_store = has_store and self._etcd_tls_files is not None
         environment = ApiEnvironment(
-            memory.scheduler_id,
+            state_file.scheduler_id,
             __version__,
             parts.store,
             parts.mirror,
@@ -373,16 +381,18 @@ class Server:
             certificates,
             tuple(str(url) for url in settings.etcd if not is_loopback(url.address.host)),
             await asyncio.to_thread(_is_directory_writable, settings.secrets_key),
-            self._remove_member if runs_store else None,
+            self._remove_etcd_member if runs_store else None,
             lambda: b"" if self._etcd_tls is None else self._etcd_tls.cert,
             (lambda: current_status(parts.store, settings.etcd[0].address)) if runs_store else None,
         )
         api = ClusterService(environment, channel_to)
         api.add_to(bound.server)
         parts.nodes.add_to(bound.server, callers)
-        if self._absent is not None:
+        if self._generation_checker is not None:
             ManagerService(
-                callers, lambda: parts.mirror.snapshot.cluster, self._absent.note_generation
+                callers,
+                lambda: parts.mirror.snapshot.cluster,
+                self._generation_checker.note_generation,
             ).add_to(bound.server)
         add_health_and_reflection(bound, (SERVICE_NAME, NODE_SERVICE_NAME))
         await bound.server.start()
@@ -392,9 +402,9 @@ class Server:
             await bound.server.stop(STOP_GRACE_S)
             await api.close()
 
-    async def _remove_member(self, name: str) -> None:
+    async def _remove_etcd_member(self, name: str) -> None:
         """Remove a node's etcd member, if it has one, unless that is the last member."""
-        known = {address: None for store in self._stores for address in store.addresses}
+        known = {address: None for store in self._etcd_clients for address in store.addresses}
         members = EtcdMembers(tuple(known), self._etcd_tls)
         try:
             if len(await members.list()) > 1:
@@ -402,23 +412,23 @@ class Server:
         finally:
             await members.close()
 
-    def _make_exposition(self) -> Collector:
+    def _new_metrics_collector(self) -> Collector:
         from dray.scheduler.exposition import MetricsCollector
 
-        return MetricsCollector(self._metrics, self._began_unix_s)
+        return MetricsCollector(self._metrics, self._started_unix_s)
 
-    async def _supervise(
-        self, parts: _Parts, memory: StateFile, certificates: Certificates | None
+    async def _run_background_loops(
+        self, parts: _Components, state_file: StateFile, certificates: Certificates | None
     ) -> None:
         supervisor = Supervisor(clock=self._clock, rng=self._rng, log=self._log)
         supervisor.add("mirror", parts.mirror.run)
         supervisor.add("election", lambda: self._campaign(parts))
-        if self._absent is not None:
-            supervisor.add("absent managers", self._absent.run)
+        if self._generation_checker is not None:
+            supervisor.add("absent managers", self._generation_checker.run)
         supervisor.add(
             "leader watch",
             lambda: watch_leader(
-                parts.mirror, memory.scheduler_id, parts.election.prove_death, self._clock
+                parts.mirror, state_file.scheduler_id, parts.election.prove_death, self._clock
             ),
         )
         supervisor.add("news", lambda: self._refresh_status(parts))
@@ -427,30 +437,32 @@ class Server:
             supervisor.add("secrets keys", lambda: secrets_keys.run(parts.mirror, self._clock))
         if certificates is not None:
             supervisor.add("certificates", lambda: certificates.run(parts.mirror, self._clock))
-        files = self._etcd_files
+        files = self._etcd_tls_files
         if files is not None and certificates is not None and certificates.has_store:
             first = self._settings.etcd[0].address
             supervisor.add(
                 "store members",
                 lambda: follow_members(
-                    first, lambda: self._etcd_tls, lambda: self._stores, self._clock
+                    first, lambda: self._etcd_tls, lambda: self._etcd_clients, self._clock
                 ),
             )
-            identity = EtcdCertificateSync(
+            certificate_sync = EtcdCertificateSync(
                 files,
-                memory.scheduler_id,
+                state_file.scheduler_id,
                 parts.sealer,
                 parts.store,
                 self._set_etcd_tls,
                 lambda: are_all_members_healthy(parts.store, self._etcd_tls),
                 self._log,
             )
-            supervisor.add("store identity", lambda: identity.run(parts.mirror, self._clock))
-            if (backups := self._new_daily_backups(parts, memory)) is not None:
+            supervisor.add(
+                "store identity", lambda: certificate_sync.run(parts.mirror, self._clock)
+            )
+            if (backups := self._new_daily_backups(parts, state_file)) is not None:
                 supervisor.add("backups", backups.run)
         await supervisor.run()
 
-    def _new_daily_backups(self, parts: _Parts, memory: StateFile) -> DailyBackups | None:
+    def _new_daily_backups(self, parts: _Components, state_file: StateFile) -> DailyBackups | None:
         """Build the daily backup loop; None if backups are disabled."""
         settings = self._settings
         if not settings.backup_keep or settings.secrets_key is None:
@@ -459,10 +471,10 @@ class Server:
             settings.backup_dir, settings.backup_hour, settings.backup_keep, settings.secrets_key
         )
         return DailyBackups(
-            plan, memory.scheduler_id, parts.store, parts.mirror, self._clock, self._log
+            plan, state_file.scheduler_id, parts.store, parts.mirror, self._clock, self._log
         )
 
-    async def _lead(self, parts: _Parts, term: LeaderTerm) -> None:
+    async def _run_leader_term(self, parts: _Components, term: LeaderTerm) -> None:
         """Run the leader's loops until the term ends."""
         streams = parts.nodes.begin(term.epoch)
         parts.leadership.begin(streams)
@@ -521,7 +533,7 @@ class Server:
             unfreeze_all()
 
     def _add_store_maintenance(
-        self, supervisor: Supervisor, parts: _Parts, term: LeaderTerm
+        self, supervisor: Supervisor, parts: _Components, term: LeaderTerm
     ) -> None:
         """Add the leader's store maintenance: compaction, clean-up and re-encryption."""
         supervisor.add(
@@ -545,7 +557,9 @@ class Server:
             ),
         )
 
-    def _add_rebalancing(self, supervisor: Supervisor, parts: _Parts, term: LeaderTerm) -> None:
+    def _add_rebalancing(
+        self, supervisor: Supervisor, parts: _Components, term: LeaderTerm
+    ) -> None:
         """Add the rebalancing loop and the `on_scale` cluster autoscaling hook."""
         rebalancing = Rebalancing(
             term.fence,
@@ -571,7 +585,7 @@ class Server:
         )
         supervisor.add("on_scale", hook.run)
 
-    def _new_scaling_loop(self, parts: _Parts, term: LeaderTerm) -> ScalingLoop:
+    def _new_scaling_loop(self, parts: _Components, term: LeaderTerm) -> ScalingLoop:
         """Build the service autoscaling loop for a leader term."""
 
         def on_news(found: Mapping[ServiceKey, ServiceScaling]) -> None:
@@ -591,7 +605,7 @@ class Server:
         )
 
     def _add_ingress(
-        self, supervisor: Supervisor, parts: _Parts, term: LeaderTerm, streams: NodeStreams
+        self, supervisor: Supervisor, parts: _Components, term: LeaderTerm, streams: NodeStreams
     ) -> None:
         """Add the leader's ingress loops: certificates and proxy configuration."""
 
@@ -622,7 +636,7 @@ class Server:
             ),
         )
 
-    async def _refresh_status(self, parts: _Parts) -> None:
+    async def _refresh_status(self, parts: _Components) -> None:
         """Refresh the API's view of nodes, and the metrics, until cancelled."""
         while True:
             parts.leadership.refresh()
@@ -637,7 +651,7 @@ def _import_numpy() -> None:
     trim_heaps()
 
 
-def _etcd_data(files: TlsFiles) -> Path:
+def _etcd_data_dir(files: TlsFiles) -> Path:
     """Return the data directory of a managed etcd, which lies beside its certificates."""
     return files.ca.with_name("etcd")
 

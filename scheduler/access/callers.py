@@ -17,7 +17,7 @@ from dray.views import Role, User
 __all__ = ["Callers"]
 
 _CACHED_CERTIFICATES_MAX: Final = 10_000  # certificates that are kept parsed
-_ROUNDING_S: Final = 1.0  # certificates have whole seconds
+_CERTIFICATE_TIME_PRECISION_S: Final = 1.0  # certificates have whole seconds
 
 
 class Callers:
@@ -31,14 +31,14 @@ class Callers:
             has_authority: The scheduler presents certificates of the cluster CA. Otherwise any
                 caller that can connect has full access.
         """
-        self._snapshot = snapshot
-        self._has_authority = has_authority
-        self._verified: dict[bytes, tuple[VerifiedCertificate, bytes]] = {}
+        self._get_snapshot = snapshot
+        self._has_ca = has_authority
+        self._verified_certificates: dict[bytes, tuple[VerifiedCertificate, bytes]] = {}
 
     @property
     def has_authority(self) -> bool:
         """Whether the cluster has a CA, so that only nodes and users who joined have access."""
-        return self._has_authority
+        return self._has_ca
 
     def of(self, context: Any) -> Caller:
         """Return the authenticated caller of an RPC.
@@ -49,9 +49,9 @@ class Callers:
         Raises:
             PermissionDenied: The certificate is no longer good.
         """
-        if not self._has_authority:
+        if not self._has_ca:
             return Caller()
-        snapshot = self._snapshot()
+        snapshot = self._get_snapshot()
         signed, signer = self._verify_certificate(context, snapshot)
         for token_id, token in snapshot.tokens.items():
             if token.certificate == signer:
@@ -61,7 +61,10 @@ class Callers:
         if signed.identity.kind is not IdentityKind.USER:
             return Caller(signed.identity)
         user = snapshot.users.get(signed.identity.name)
-        if user is not None and signed.made_unix_s + _ROUNDING_S < user.valid_from_unix_s:
+        if (
+            user is not None
+            and signed.made_unix_s + _CERTIFICATE_TIME_PRECISION_S < user.valid_from_unix_s
+        ):
             raise PermissionDenied(
                 f"this certificate of {user.name} is no longer accepted",
                 hint="log in again: `dray login`",
@@ -74,9 +77,9 @@ class Callers:
         Raises:
             PermissionDenied: It is no longer trusted.
         """
-        if not self._has_authority:
+        if not self._has_ca:
             return ""
-        return authority_ids(self._verify_certificate(context, self._snapshot())[1])[0]
+        return authority_ids(self._verify_certificate(context, self._get_snapshot())[1])[0]
 
     def check_node(self, context: Any, node_id: NodeId) -> None:
         """Check that a `NodeService` call comes from the node that it names.
@@ -111,7 +114,7 @@ class Callers:
             and caller.identity
             and caller.identity.kind is IdentityKind.NODE
         ):
-            caller = self._task_caller(
+            caller = self._caller_for_task(
                 NodeId(caller.identity.name), id_text(request.header.for_task)
             )
         identity = caller.identity
@@ -119,13 +122,13 @@ class Callers:
             request.header.caller = identity.uri() if identity else ""
         return caller
 
-    def _task_caller(self, node_id: NodeId, task_id: str) -> Caller:
+    def _caller_for_task(self, node_id: NodeId, task_id: str) -> Caller:
         """Return the user on whose behalf a task calls, with the task's access level.
 
         Raises:
             PermissionDenied: The task is not on that node, or has not mounted Docker's socket.
         """
-        snapshot = self._snapshot()
+        snapshot = self._get_snapshot()
         assignment = snapshot.assignments.get(node_id)
         tasks = assignment.tasks if assignment else ()
         task = next((task for task in tasks if task.task_id == task_id), None)
@@ -152,7 +155,7 @@ class Callers:
         authority = snapshot.authority
         cluster_cas = [ca.certificate for ca in authority.cluster] if authority else []
         trusted = [*cluster_cas, *(token.certificate for token in snapshot.tokens.values())]
-        known = self._verified.get(presented)
+        known = self._verified_certificates.get(presented)
         if known is not None and known[1] in trusted:
             return known
         signed = verify_issuer(presented, trusted)
@@ -161,7 +164,7 @@ class Callers:
                 "the authority of this certificate is no longer trusted",
                 hint="join or log in again, with a new token",
             )
-        if len(self._verified) >= _CACHED_CERTIFICATES_MAX:
-            self._verified.clear()
-        read = self._verified[presented] = (signed, trusted[signed.authority])
-        return read
+        if len(self._verified_certificates) >= _CACHED_CERTIFICATES_MAX:
+            self._verified_certificates.clear()
+        verified = self._verified_certificates[presented] = (signed, trusted[signed.authority])
+        return verified

@@ -116,8 +116,8 @@ class Certificates:
         self._sealer = sealer
         self._now_unix_s = now_unix_s
         self._validity_s = life_s
-        self._own = self._issue_own_certificate(record)
-        self._tokens: tuple[bytes, ...] = ()
+        self._own_certificate = self._issue_own_certificate(record)
+        self._token_certificates: tuple[bytes, ...] = ()
 
     async def run(self, mirror: Mirror, clock: Clock) -> None:
         """Apply changes to the stored CAs and join tokens, until cancelled."""
@@ -130,38 +130,43 @@ class Certificates:
 
     def follow(self, record: AuthorityRecord | None, tokens: Mapping[str, TokenRecord]) -> None:
         """Apply changed CAs and tokens, and renew the scheduler's certificate when it is due."""
-        now_unix_s, current = self._now_unix_s(), self._own
+        now_unix_s, current = self._now_unix_s(), self._own_certificate
         record = record or current.record
-        is_other = record != current.record or active_cas(record, now_unix_s) != current.in_use
+        has_changed = record != current.record or active_cas(record, now_unix_s) != current.in_use
         # A certificate from before the clock was set back may not be valid yet.
         is_current = current.made_unix_s - _CLOCK_SKEW_MAX_S <= now_unix_s < current.renew_unix_s
-        if is_other or not is_current:
-            self._own = self._issue_own_certificate(record)
-        self._tokens = tuple(
+        if has_changed or not is_current:
+            self._own_certificate = self._issue_own_certificate(record)
+        self._token_certificates = tuple(
             entry.certificate for entry in tokens.values() if entry.token.admits(now_unix_s)
         )
 
     @property
     def authority(self) -> Authority:
         """The signing CA."""
-        return self._own.authority
+        return self._own_certificate.authority
 
     @property
     def trusted(self) -> bytes:
         """The PEM trust bundle for nodes and users: the signing CA and older ones."""
-        return b"".join(ca.certificate for ca in self._own.in_use)
+        return b"".join(ca.certificate for ca in self._own_certificate.in_use)
 
     def serving(self) -> Tls:
         """Return the server-side TLS configuration: the certificate chain and trusted signers."""
-        current = self._own
-        trusted = (*(ca.certificate for ca in current.record.cluster), *self._tokens)
+        current = self._own_certificate
+        trusted = (*(ca.certificate for ca in current.record.cluster), *self._token_certificates)
         return Tls(
             current.certificate + current.endorsements, current.private_key, b"".join(trusted)
         )
 
     def calling(self) -> Tls:
         """Return the TLS configuration for calls to other schedulers; it trusts no join token."""
-        return Tls(self._own.certificate, self._own.private_key, self.trusted, SERVER_NAME)
+        return Tls(
+            self._own_certificate.certificate,
+            self._own_certificate.private_key,
+            self.trusted,
+            SERVER_NAME,
+        )
 
     def sign(self, request: bytes, identity: Identity) -> bytes:
         """Sign a certificate request for an identity; return the certificate as PEM.
@@ -170,12 +175,14 @@ class Certificates:
             InvalidRequest: The request is malformed.
         """
         now_unix_s = self._now_unix_s()
-        return self._own.authority.sign(request, identity, now_unix_s, valid_s=self._validity_s)
+        return self._own_certificate.authority.sign(
+            request, identity, now_unix_s, valid_s=self._validity_s
+        )
 
     @property
     def has_store(self) -> bool:
         """Whether the cluster uses managed etcd."""
-        return bool(self._own.record.store)
+        return bool(self._own_certificate.record.store)
 
     def store_authority(self) -> CaBundle:
         """Return etcd's current CA, whose key only managers hold, and its predecessors.
@@ -183,12 +190,12 @@ class Certificates:
         Raises:
             FailedPrecondition: The cluster uses external etcd.
         """
-        if not self._own.record.store:
+        if not self._own_certificate.record.store:
             raise FailedPrecondition(
                 "in this cluster, etcd is not managed by dray",
                 hint="join as a worker, and set up etcd and the scheduler like the existing ones",
             )
-        cas = [decrypt_ca(key, self._sealer) for key in self._own.record.store]
+        cas = [decrypt_ca(key, self._sealer) for key in self._own_certificate.record.store]
         return CaBundle.of(cas, self._now_unix_s())
 
     def _issue_own_certificate(self, record: AuthorityRecord) -> _SchedulerCertificate:

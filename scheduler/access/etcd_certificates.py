@@ -73,7 +73,7 @@ class EtcdCertificateSync:
             all_answer: Returns whether all etcd servers respond.
             log: Logs file changes and etcd restarts.
         """
-        self._files = files
+        self._tls_files = files
         self._scheduler_id = scheduler_id
         self._sealer = sealer
         self._store = store
@@ -87,31 +87,31 @@ class EtcdCertificateSync:
         while True:
             seen, wait_max_s = mirror.revision, _POLL_INTERVAL_S
             try:
-                if await self._sync(mirror, clock.unix_s()):
+                if await self._sync_with_store(mirror, clock.unix_s()):
                     wait_max_s = _IDLE_POLL_INTERVAL_S
             except Unavailable:
-                pass  # the store is being listed, or does not answer
+                pass  # the mirror is resyncing, or the store does not respond
             except (DrayError, OSError) as error:
                 self._log.warning("etcd's new authority is not in use", error=str(error))
                 await clock.sleep(_RETRY_INTERVAL_S)
             await mirror.rest(seen, clock, _POLL_INTERVAL_S, wait_max_s)
 
-    async def _sync(self, mirror: Mirror, now_unix_s: float) -> bool:
+    async def _sync_with_store(self, mirror: Mirror, now_unix_s: float) -> bool:
         """Take the next rotation step; return whether the files and etcd match the store."""
         record = mirror.snapshot.authority
         if record is None or not record.store:
             return True
         wanted = etcd_ca_ids(record)
-        if await asyncio.to_thread(self._read_trusted_ids) != wanted:
+        if await asyncio.to_thread(self._read_trusted_ca_ids) != wanted:
             await asyncio.to_thread(self._write, record, now_unix_s)
-            await self._set_client_tls(await asyncio.to_thread(self._files.read))
+            await self._set_client_tls(await asyncio.to_thread(self._tls_files.read))
             self._log.info("certificates of etcd written", authority=wanted[0])
-        started = await asyncio.to_thread(EtcdStartRecord.read, self._files.ca)
+        started = await asyncio.to_thread(EtcdStartRecord.read, self._tls_files.ca)
         if started is None:  # an older release started etcd: it cannot take part
             return True
-        signer = signer_id(await asyncio.to_thread(self._files.cert.read_bytes))
-        held = EtcdTlsState(signer, started.trusted)
-        await update_scheduler_record(self._store, mirror, self._scheduler_id, held.told)
+        signer = signer_id(await asyncio.to_thread(self._tls_files.cert.read_bytes))
+        tls_state = EtcdTlsState(signer, started.trusted)
+        await update_scheduler_record(self._store, mirror, self._scheduler_id, tls_state.told)
         if (signer, *started.trusted) == (wanted[0], *wanted):
             return True
         if started.pid == self._terminated_pid or not is_next_to_restart(
@@ -124,37 +124,40 @@ class EtcdCertificateSync:
             self._log.info("etcd starts again without its old authority", pid=started.pid)
         return False
 
-    def _read_trusted_ids(self) -> tuple[str, ...]:
-        return trusted_ids(self._files.ca.read_bytes())
+    def _read_trusted_ca_ids(self) -> tuple[str, ...]:
+        return trusted_ids(self._tls_files.ca.read_bytes())
 
     def _write(self, record: AuthorityRecord, now_unix_s: float) -> None:
         """Write the files; the CA bundle goes last, because it marks the update as complete."""
         authorities = [decrypt_ca(key, self._sealer) for key in record.store]
-        lineage = CaBundle.of(authorities, now_unix_s)
-        old = self._files.cert.read_bytes()
+        bundle = CaBundle.of(authorities, now_unix_s)
+        old = self._tls_files.cert.read_bytes()
         # Servers that have not restarted yet trust only an older CA, so they need its
         # cross-signature.
         if signer_id(old) != etcd_ca_ids(record)[0]:
-            certificate = _reissue(old, lineage.authority, now_unix_s)
-            known, last = lineage.endorsements, self._last_authority()
-            if last is not None and authority_ids(last.pem)[0] not in etcd_ca_ids(record):
+            certificate = _reissue_certificate(old, bundle.authority, now_unix_s)
+            cross_signatures, local_ca = bundle.endorsements, self._read_local_ca()
+            if local_ca is not None and authority_ids(local_ca.pem)[0] not in etcd_ca_ids(record):
                 # This manager was down during the rotation.
-                known += last.endorse(authorities[-1].key.public_key(), now_unix_s)
-            chain = cross_signed_chain(lineage.authority, known + old)
-            write_file(self._files.cert, certificate + chain)
-        write_file(self._files.ca.with_suffix(".key"), key_pem(lineage.authority.key))
-        write_file(self._files.ca, lineage.pem)
+                cross_signatures += local_ca.endorse(authorities[-1].key.public_key(), now_unix_s)
+            chain = cross_signed_chain(bundle.authority, cross_signatures + old)
+            write_file(self._tls_files.cert, certificate + chain)
+        write_file(self._tls_files.ca.with_suffix(".key"), key_pem(bundle.authority.key))
+        write_file(self._tls_files.ca, bundle.pem)
 
-    def _last_authority(self) -> Authority | None:
+    def _read_local_ca(self) -> Authority | None:
         """Return the CA in the local files; None if an earlier attempt left them half written."""
         try:
-            pem, key = self._files.ca.read_bytes(), self._files.ca.with_suffix(".key").read_bytes()
+            pem, key = (
+                self._tls_files.ca.read_bytes(),
+                self._tls_files.ca.with_suffix(".key").read_bytes(),
+            )
             return Authority.from_pem(pem, key)
         except (FileNotFoundError, InvalidRequest):
             return None
 
 
-def _reissue(certificate: bytes, authority: Authority, now_unix_s: float) -> bytes:
+def _reissue_certificate(certificate: bytes, authority: Authority, now_unix_s: float) -> bytes:
     """Reissue a server certificate from another CA, with the same key and names."""
     parsed = x509.load_pem_x509_certificate(certificate)
     names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

@@ -44,7 +44,7 @@ class SecretsKeys:
             log: Gets a line when the file changes, or cannot be written.
         """
         self._sealer = sealer
-        self._path = path
+        self._key_file = path
         self._scheduler_id = scheduler_id
         self._store = store
         self._log = log
@@ -68,9 +68,9 @@ class SecretsKeys:
             try:
                 snapshot = mirror.snapshot
                 if snapshot.sealing is not None:
-                    await self._sync(snapshot.sealing, snapshot.mod_revisions[SEALING])
+                    await self._sync_key_file(snapshot.sealing, snapshot.mod_revisions[SEALING])
             except Unavailable:
-                wait_max_s = _POLL_INTERVAL_S  # the store is being listed, or does not answer
+                wait_max_s = _POLL_INTERVAL_S  # the mirror is resyncing, or etcd is down
             except DrayError as error:
                 self._log.warning("the new key of the secrets is not in use", error=str(error))
                 await clock.sleep(_RETRY_INTERVAL_S)
@@ -81,14 +81,14 @@ class SecretsKeys:
         if keys != self._sealer.keys:
             self._sealer.take(keys)
 
-    async def _sync(self, record: SealingRecord, revision: StoreRevision) -> None:
+    async def _sync_key_file(self, record: SealingRecord, revision: StoreRevision) -> None:
         """Load the keys, write them to the key file, and acknowledge that in the store."""
         self._load_keys(record)
         keys = self._sealer.keys
         if keys != self._written:
-            await asyncio.to_thread(write_file, self._path, keys)
+            await asyncio.to_thread(write_file, self._key_file, keys)
             self._written = keys
-            self._log.info("keys of the secrets written", path=str(self._path))
+            self._log.info("keys of the secrets written", path=str(self._key_file))
         if self._scheduler_id in record.holders:
             return
         acknowledged = dataclasses.replace(record, holders=(*record.holders, self._scheduler_id))

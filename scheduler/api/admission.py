@@ -61,7 +61,7 @@ class Admission:
                 "this token has expired or was used", hint="create a new one: `dray token`"
             )
         token = record.token
-        identity, name = _identity_of(token, request)
+        identity, name = _identity_for_token(token, request)
         if identity.kind is IdentityKind.NODE:
             access.check_node_name(snapshot, identity.name, name)
         reply = JoinResponse(
@@ -82,7 +82,7 @@ class Admission:
         if token.kind is not TokenKind.MANAGER:
             return result
         # Added afterwards, because the reply is stored and must not contain keys.
-        keys = self._manager_keys(certificates)
+        keys = self._build_manager_keys(certificates)
         return dataclasses.replace(
             result, reply=dataclasses.replace(result.reply, manager_keys=keys)
         )
@@ -106,19 +106,21 @@ class Admission:
         )
         if caller.kind is IdentityKind.USER:
             with contextlib.suppress(DrayError):  # the timestamp is only informational
-                note = access.certificate_issued_txn(state.snapshot, caller.name, state.now_unix_s)
-                await self._environment.store.commit(note)
+                txn = access.certificate_issued_txn(state.snapshot, caller.name, state.now_unix_s)
+                await self._environment.store.commit(txn)
         return HandlerResult(reply, state)
 
     async def create_token(self, request: cluster_pb2.CreateTokenRequest) -> HandlerResult:
         """Register a join token for nodes or a user."""
         certificates = self._environment.issuer()
         caller = Identity.parse(request.header.caller)
-        kind = _token_kind(request.kind)
+        kind = _parse_token_kind(request.kind)
         snapshot = self._environment.mirror.snapshot
         self._check_may_create_token(caller, kind, snapshot)
         by = caller.name if caller else ""
-        token = JoinToken(_token_id(request.certificate), kind, request.user, created_by=by)
+        token = JoinToken(
+            _token_id_from_certificate(request.certificate), kind, request.user, created_by=by
+        )
         record = TokenRecord(token, request.certificate)
         ttl_s = request.ttl_s if request.HasField("ttl_s") else None
         uses_max = request.uses_max if request.HasField("uses_max") else None
@@ -194,18 +196,18 @@ class Admission:
                 hint="workers join without `--manager`",
             )
 
-    def _manager_keys(self, certificates: Certificates) -> ManagerKeys:
-        lineage, etcd_chain = certificates.store_authority(), self._environment.shown_to_store()
+    def _build_manager_keys(self, certificates: Certificates) -> ManagerKeys:
+        bundle, etcd_chain = certificates.store_authority(), self._environment.shown_to_store()
         return ManagerKeys(
             self._environment.sealer.keys,
-            lineage.pem,
-            key_pem(lineage.authority.key),
+            bundle.pem,
+            key_pem(bundle.authority.key),
             self._environment.store_urls,
-            cross_signed_chain(lineage.authority, etcd_chain) if etcd_chain else b"",
+            cross_signed_chain(bundle.authority, etcd_chain) if etcd_chain else b"",
         )
 
 
-def _identity_of(token: JoinToken, request: cluster_pb2.JoinRequest) -> tuple[Identity, str]:
+def _identity_for_token(token: JoinToken, request: cluster_pb2.JoinRequest) -> tuple[Identity, str]:
     """Return the identity that the caller gets, and its display name."""
     if token.kind is TokenKind.USER:
         return Identity(IdentityKind.USER, token.user), token.user
@@ -216,7 +218,7 @@ def _identity_of(token: JoinToken, request: cluster_pb2.JoinRequest) -> tuple[Id
     return Identity(IdentityKind.NODE, id_text(request.node_id)), request.node_name
 
 
-def _token_kind(value: int) -> TokenKind:
+def _parse_token_kind(value: int) -> TokenKind:
     try:
         return TokenKind(value)
     except ValueError as error:
@@ -225,7 +227,7 @@ def _token_kind(value: int) -> TokenKind:
         ) from error
 
 
-def _token_id(certificate: bytes) -> str:
+def _token_id_from_certificate(certificate: bytes) -> str:
     """Return the id of the token with this certificate."""
     try:
         if len(certificate) > _PEM_BYTES_MAX:

@@ -39,7 +39,9 @@ class CaHandlers:
         state = self._states.current()
         record = state.snapshot.authority
         assert record is not None, "certificates without an authority"
-        dependents = find_old_ca_dependents(state.snapshot, self._observed(), state.now_unix_s)
+        dependents = find_old_ca_dependents(
+            state.snapshot, self._node_observations(), state.now_unix_s
+        )
         reply = GetAuthorityResponse(
             authorities=describe_cas(record, state.now_unix_s),
             nodes=dependents.nodes,
@@ -66,7 +68,7 @@ class CaHandlers:
     async def retire(self, request: cluster_pb2.RetireAuthoritiesRequest) -> HandlerResult:
         """Stop trusting all CAs except the signing one."""
         self._environment.issuer()
-        observed = self._observed()
+        observed = self._node_observations()
         caller = Identity.parse(request.header.caller)
         name = caller.name if caller else ""
         members = (await self._environment.store_status()).members
@@ -79,7 +81,7 @@ class CaHandlers:
 
         return await self._writes.carry_out(request, draft)
 
-    def _observed(self) -> Mapping[NodeId, NodeObservation]:
+    def _node_observations(self) -> Mapping[NodeId, NodeObservation]:
         """Return the leader's view of nodes; these RPCs are always served by the leader."""
         memory = self._states.current().memory
         return memory.observed.nodes if memory else {}

@@ -74,8 +74,8 @@ _QUORUM_HINT: Final = (
     "run `dray recover-quorum` on one that is left"
 )
 _VERSION_PARTS_MAX: Final = 4
-_LOGGED_FIELDS: Final = ("project", "service", "node")
-_PROJECT_PATHS: Final = (  # where requests name their project
+_LOGGED_REQUEST_FIELDS: Final = ("project", "service", "node")
+_PROJECT_FIELD_PATHS: Final = (  # where requests name their project
     ("project",),
     ("start", "target", "project"),
     ("options", "target", "project"),
@@ -112,10 +112,10 @@ class RpcMiddleware:
     def __init__(
         self, environment: ApiEnvironment, states: StateProvider, channel_to: ChannelFactory
     ) -> None:
-        """Serve in `environment`; open channels to other schedulers by `channel_to`."""
+        """Store the dependencies; `channel_to` opens channels to other schedulers."""
         self._environment = environment
         self._states = states
-        self._channel_to = channel_to
+        self._open_channel = channel_to
         self._channels: dict[HostPort, grpc.aio.Channel] = {}
         self._old_channels: dict[
             HostPort, grpc.aio.Channel
@@ -140,13 +140,13 @@ class RpcMiddleware:
                 wants_leader = call.is_observed or call.needs_leader or _is_dry_run(request)
                 if wants_leader and leader is not None:
                     is_forwarding = True
-                    forwarded = await self._forward(call, request, leader)
+                    forwarded = await self._forward_to_leader(call, request, leader)
                     is_forwarding = False
                     if forwarded is not None:
                         return forwarded
                 await self._states.prepare()
-                answer = await call.answer(request)
-                return _fit_message_limit(self.message(call.method, answer))
+                result = await call.answer(request)
+                return _fit_message_limit(self.message(call.method, result))
         except DrayError as error:
             is_local_failure = not is_forwarding and not environment.leads
             if (
@@ -187,15 +187,15 @@ class RpcMiddleware:
             "call",
             environment.clock,
             method=method,
-            peer=_peer(context),
+            peer=_peer_address(context),
             **fields,
         ) as line:
             caller = Caller()
             if environment.callers is not None:
                 caller = environment.callers.identify(request, context)
             # A scheduler that forwards a call has already logged its user.
-            if (who := caller.identity) and who.kind is not IdentityKind.SCHEDULER:
-                line.add(user=who.name)
+            if (identity := caller.identity) and identity.kind is not IdentityKind.SCHEDULER:
+                line.add(user=identity.name)
             header = request.header
             _check_header(environment.mirror.snapshot, header.cluster_id, header.version)
             node = getattr(request, "node", "")
@@ -204,15 +204,17 @@ class RpcMiddleware:
 
     # --- the leader ---
 
-    async def _forward(self, call: UnaryRpc, request: Any, leader: LeaderInfo) -> Message | None:
-        """Return the leader's reply; None: it does not answer, and the call can do without it.
+    async def _forward_to_leader(
+        self, call: UnaryRpc, request: Any, leader: LeaderInfo
+    ) -> Message | None:
+        """Return the leader's response; None: it does not respond, and the call needs no leader.
 
         Raises:
             DrayError: The leader refused, or does not answer a call that needs it.
         """
         if request.header.forwarded_by:
             if call.needs_leader:
-                raise self._not_leader(leader)
+                raise self._not_leader_error(leader)
             return None
         try:
             return await self.ask_leader(call.method, request, call.forward_s, leader)
@@ -264,7 +266,7 @@ class RpcMiddleware:
         if channel is None:
             if len(self._channels) >= _CHANNELS_MAX:
                 self._channels.clear()
-            channel = self._channels[address] = self._channel_to(address)
+            channel = self._channels[address] = self._open_channel(address)
         return channel
 
     def open(self, address: HostPort, method: str, *, is_reply_stream: bool) -> Any:
@@ -321,7 +323,7 @@ class RpcMiddleware:
         finally:
             call.cancel()
 
-    def _not_leader(self, leader: LeaderInfo) -> NotLeader:
+    def _not_leader_error(self, leader: LeaderInfo) -> NotLeader:
         return NotLeader(
             "this scheduler is no longer the leader",
             hint="try again",
@@ -381,12 +383,12 @@ async def abort(context: Any, error: DrayError) -> NoReturn:
     if error.code is ErrorCode.INTERNAL and not isinstance(error, InternalError):
         reported = InternalError(error.message)
     detail = error_to_proto(reported).SerializeToString()
-    status = _STATUSES[reported.code]
+    status = _GRPC_STATUS_BY_CODE[reported.code]
     await context.abort(status, reported.message, ((ERROR_DETAIL_KEY, detail),))
     raise AssertionError("abort returned")
 
 
-_STATUSES: Final[Mapping[ErrorCode, grpc.StatusCode]] = {
+_GRPC_STATUS_BY_CODE: Final[Mapping[ErrorCode, grpc.StatusCode]] = {
     ErrorCode(status.value[0]): status
     for status in grpc.StatusCode
     if status.value[0] in {code.value for code in ErrorCode}
@@ -436,7 +438,7 @@ def _log_fields(request: Any) -> dict[str, object]:
     """Return the fields of a request that its log line contains."""
     fields: dict[str, object] = {
         name: text
-        for name in _LOGGED_FIELDS
+        for name in _LOGGED_REQUEST_FIELDS
         if isinstance(text := getattr(request, name, None), str) and text
     }
     project = getattr(getattr(request, "project", None), "name", "")
@@ -450,7 +452,7 @@ def _log_fields(request: Any) -> dict[str, object]:
 
 def project_of(request: Any) -> str:
     """Return the project that a call concerns; empty: none, or only its task's id is known."""
-    for path in _PROJECT_PATHS:
+    for path in _PROJECT_FIELD_PATHS:
         value = request
         for name in path:
             value = getattr(value, name, None)
@@ -460,7 +462,7 @@ def project_of(request: Any) -> str:
     return ""
 
 
-def _peer(context: Any) -> str:
+def _peer_address(context: Any) -> str:
     return str(context.peer())
 
 

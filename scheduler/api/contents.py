@@ -31,21 +31,23 @@ class Contents:
             (ref.kind, ref.key): content_key(spec.name, ref.kind, ref.key, ref.digest)
             for ref in (record.contents if record else ())
         }
-        wanted = _list_external(spec)
+        wanted = _external_configs_and_secrets(spec)
         has_copy = {(ref.kind, ref.name) for ref in (record.contents if record else ())}
         for name, other in sorted(snapshot.projects.items()) if wanted else ():
-            borrowed = _list_external(other.spec)
+            borrowed = _external_configs_and_secrets(other.spec)
             for ref in other.contents if name != spec.name else ():
                 if (ref.kind, ref.name) not in wanted:
                     continue
-                place = (ref.kind, f"name:{ref.name}")
+                lookup_key = (ref.kind, f"name:{ref.name}")
                 key = content_key(name, ref.kind, ref.key, ref.digest)
                 if (ref.kind, ref.name) not in borrowed:
-                    keys[place] = key
+                    keys[lookup_key] = key
                 elif (ref.kind, ref.name) not in has_copy:  # in case its owner has been removed
-                    keys.setdefault(place, key)
-        contents = {name: await self._read(key) for name, key in keys.items()}
-        return {place: content for place, content in contents.items() if content is not None}
+                    keys.setdefault(lookup_key, key)
+        contents = {name: await self._read_and_decrypt(key) for name, key in keys.items()}
+        return {
+            lookup_key: content for lookup_key, content in contents.items() if content is not None
+        }
 
     async def credentials(self, project: str, registry: str) -> bytes:
         """Return the credentials that a project has for a registry; empty: none."""
@@ -56,7 +58,9 @@ class Contents:
         record = self._environment.mirror.snapshot.projects.get(project)
         for ref in record.contents if record else ():
             if (ref.kind, ref.key) == (kind, key):
-                stored = await self._read(content_key(project, ref.kind, ref.key, ref.digest))
+                stored = await self._read_and_decrypt(
+                    content_key(project, ref.kind, ref.key, ref.digest)
+                )
                 return stored.content if stored else None
         return None
 
@@ -82,12 +86,12 @@ class Contents:
             stored[put.key] = outcome.revision
         return stored
 
-    async def _read(self, key: str) -> ContentRecord | None:
+    async def _read_and_decrypt(self, key: str) -> ContentRecord | None:
         item = (await self._environment.store.get(key)).item
         return self._environment.sealer.open(decode_as(item, ContentRecord)) if item else None
 
 
-def _list_external(spec: ProjectSpec) -> set[tuple[ContentKind, str]]:
+def _external_configs_and_secrets(spec: ProjectSpec) -> set[tuple[ContentKind, str]]:
     """Return the kinds and full names of a project's external configs and secrets."""
     return {
         *((ContentKind.CONFIG, config.name) for config in spec.configs if config.external),

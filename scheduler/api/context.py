@@ -136,9 +136,9 @@ class StateProvider:
     def __init__(self, environment: ApiEnvironment) -> None:
         """Start without an index."""
         self._environment = environment
-        self._index = TaskIndex()  # states share it: it is replaced, never updated
-        self._leaders_index: TaskIndex | None = None
-        self._preparing = asyncio.Lock()
+        self._task_index = TaskIndex()  # states share it: it is replaced, never updated
+        self._leader_task_index: TaskIndex | None = None
+        self._index_lock = asyncio.Lock()
 
     def current(self) -> State:
         """Return an immutable view of the current state.
@@ -148,9 +148,9 @@ class StateProvider:
         """
         environment = self._environment
         snapshot = environment.mirror.snapshot
-        index = self._newest_index()
+        index = self._newest_task_index()
         if behind := index.behind(snapshot):
-            index = self._index = index.copy()
+            index = self._task_index = index.copy()
             index.update(snapshot, behind)
         return State(snapshot, index, environment.leadership.memory(), environment.clock.unix_s())
 
@@ -159,8 +159,8 @@ class StateProvider:
 
         After a start, or an election, `current` would hold the event loop for seconds.
         """
-        async with self._preparing:
-            before = index = self._newest_index()
+        async with self._index_lock:
+            before = index = self._newest_task_index()
             while True:
                 snapshot = self._environment.mirror.snapshot
                 behind = index.behind(snapshot)
@@ -170,7 +170,7 @@ class StateProvider:
                 index.update(snapshot, behind[:_NODES_PER_YIELD])
                 await asyncio.sleep(0)
             if index is not before:
-                self._index = index
+                self._task_index = index
 
     async def beside(self, state: State, work: Callable[[State], T]) -> T:
         """Run `work` on a state; in a thread if the cluster is large.
@@ -181,13 +181,13 @@ class StateProvider:
             return work(state)
         return await asyncio.to_thread(work, state)
 
-    def _newest_index(self) -> TaskIndex:
+    def _newest_task_index(self) -> TaskIndex:
         """Return the index to update from: the leader's, if it has planned since the last call."""
         memory = self._environment.leadership.memory()
         leader_index = memory.tasks if memory else None
-        if leader_index is not None and leader_index is not self._leaders_index:
-            self._leaders_index = self._index = leader_index
-        return self._index
+        if leader_index is not None and leader_index is not self._leader_task_index:
+            self._leader_task_index = self._task_index = leader_index
+        return self._task_index
 
 
 def response_header(

@@ -55,7 +55,7 @@ class LargeProjects:
         """Store the dependencies; `reads` serves projects that fit in one message."""
         self._environment = environment
         self._states = states
-        self._calls = calls
+        self._middleware = calls
         self._reads = reads
         self._writes = writes
         self._upload_lock = asyncio.Lock()
@@ -64,13 +64,15 @@ class LargeProjects:
         """Apply a project that arrives in parts, or preview the result."""
         try:
             first = (await read_opening_message(requests, "open")).open
-            with self._calls.line("ApplyLargeProject", first, context):
+            with self._middleware.line("ApplyLargeProject", first, context):
                 header = first.header
                 leader = self._environment.remote_leader()
                 if first.write.dry_run and leader is not None and not header.forwarded_by:
-                    opened = cluster_pb2.ApplyLargeProjectRequest(open=self._calls.forwarded(first))
+                    opened = cluster_pb2.ApplyLargeProjectRequest(
+                        open=self._middleware.forwarded(first)
+                    )
                     method = "ApplyLargeProject"
-                    async for reply in self._calls.exchange(method, opened, requests, leader):
+                    async for reply in self._middleware.exchange(method, opened, requests, leader):
                         yield reply
                     return
                 async with self._upload_lock:
@@ -78,8 +80,8 @@ class LargeProjects:
                         spec, digest = await _receive_project(first, requests)
                     await self._states.prepare()
                     intent = WriteIntent(request_id_of(first.write), "ApplyProject", digest)
-                    answer = await self._writes.apply(first, spec, intent)
-                response: Any = self._calls.message("ApplyProject", answer)
+                    result = await self._writes.apply(first, spec, intent)
+                response: Any = self._middleware.message("ApplyProject", result)
             for part in split_message(response):
                 yield cluster_pb2.ApplyLargeProjectResponse(part=part)
         except TimeoutError:
@@ -94,17 +96,19 @@ class LargeProjects:
     async def get(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Stream one project, a batch of services at a time."""
         try:
-            with self._calls.line("GetLargeProject", request, context):
+            with self._middleware.line("GetLargeProject", request, context):
                 leader = self._environment.remote_leader()
                 if leader is not None and not request.header.forwarded_by:
-                    is_begun, method = False, "GetLargeProject"
+                    has_started, method = False, "GetLargeProject"
                     try:
-                        async for reply in self._calls.stream_of_leader(method, request, leader):
-                            is_begun = True
+                        async for reply in self._middleware.stream_of_leader(
+                            method, request, leader
+                        ):
+                            has_started = True
                             yield reply
                         return
                     except DrayError as error:
-                        if is_begun or not error.retryable:
+                        if has_started or not error.retryable:
                             raise  # otherwise it is served from the store
                 async for part in self._parts(request):
                     yield cluster_pb2.GetLargeProjectResponse(part=part)
@@ -123,14 +127,14 @@ class LargeProjects:
                 f"project {request.project} is larger than one message",
                 hint="GetLargeProject returns it in parts; newer clients ask for them",
             )
-        answer = await self._reads.get_project(request)
+        result = await self._reads.get_project(request)
         if request.without_environment:
-            spec = answer.reply.spec
+            spec = result.reply.spec
             services = tuple(map(_without_environment, spec.services))
             spec = dataclasses.replace(spec, services=services)
-            reply = dataclasses.replace(answer.reply, spec=spec)
-            return dataclasses.replace(answer, reply=reply)
-        return answer
+            reply = dataclasses.replace(result.reply, spec=spec)
+            return dataclasses.replace(result, reply=reply)
+        return result
 
     async def _parts(self, request: Any) -> AsyncIterator[cluster_pb2.GetProjectResponse]:
         """Yield the parts of a project, letting other tasks run in between."""
@@ -141,15 +145,15 @@ class LargeProjects:
         reply = GetProjectResponse(
             project=state.project(request.project), spec=dataclasses.replace(spec, services=())
         )
-        part: Any = self._calls.message("GetProject", HandlerResult(reply, state))
-        left_bytes = PART_BYTES
+        part: Any = self._middleware.message("GetProject", HandlerResult(reply, state))
+        remaining_bytes = PART_BYTES
         for number, service in enumerate(spec.services, 1):
             bare = _without_environment(service) if request.without_environment else service
             message = to_proto(bare, spec_pb2.ServiceSpec)
-            left_bytes -= message.ByteSize()
-            if left_bytes < 0:
+            remaining_bytes -= message.ByteSize()
+            if remaining_bytes < 0:
                 yield part
-                part, left_bytes = cluster_pb2.GetProjectResponse(), PART_BYTES
+                part, remaining_bytes = cluster_pb2.GetProjectResponse(), PART_BYTES
             part.spec.services.append(message)
             if number % _SERVICES_PER_YIELD == 0:
                 await asyncio.sleep(0)
@@ -204,12 +208,12 @@ def split_message(message: M) -> Iterator[M]:
     lists = [field.name for field, _ in message.ListFields() if field.is_repeated]
     for name in lists:
         part.ClearField(name)
-    left_bytes = PART_BYTES
+    remaining_bytes = PART_BYTES
     for name in lists:
         for item in getattr(message, name):
-            left_bytes -= item.ByteSize()
-            if left_bytes < 0:
+            remaining_bytes -= item.ByteSize()
+            if remaining_bytes < 0:
                 yield part
-                part, left_bytes = type(message)(), PART_BYTES
+                part, remaining_bytes = type(message)(), PART_BYTES
             getattr(part, name).append(item)
     yield part

@@ -29,10 +29,10 @@ class ManagerService(node_pb2_grpc.ManagerServiceServicer):
         cluster: Callable[[], ClusterRecord],
         note_generation: Callable[[int, HostPort], Awaitable[None]],
     ) -> None:
-        """Answer with the generation of `cluster`; pass the caller's to `note_generation`."""
-        self._callers = callers
-        self._cluster = cluster
-        self._note_generation = note_generation
+        """Respond with the generation of `cluster`; pass the caller's to `note_generation`."""
+        self._authenticator = callers
+        self._get_cluster = cluster
+        self._on_peer_generation = note_generation
 
     def add_to(self, server: grpc.aio.Server) -> None:
         """Register the service with a server that is not started yet."""
@@ -43,11 +43,11 @@ class ManagerService(node_pb2_grpc.ManagerServiceServicer):
     ) -> node_pb2.CompareGenerationsResponse:
         """Exchange generations; see node.proto."""
         try:
-            identity, cluster = self._callers.of(context).identity, self._cluster()
+            identity, cluster = self._authenticator.of(context).identity, self._get_cluster()
             is_scheduler = identity is not None and identity.kind is IdentityKind.SCHEDULER
             if not is_scheduler or request.cluster_id != id_bytes(cluster.cluster_id):
                 raise PermissionDenied("only schedulers of this cluster compare generations")
-            await self._note_generation(request.generation, parse_host_port(request.address))
+            await self._on_peer_generation(request.generation, parse_host_port(request.address))
         except DrayError as error:
             await abort(context, error)
         return node_pb2.CompareGenerationsResponse(generation=cluster.generation)
@@ -56,7 +56,7 @@ class ManagerService(node_pb2_grpc.ManagerServiceServicer):
 async def compare_generations(
     peer: HostPort, tls: Tls, cluster: ClusterRecord, own_address: HostPort, timeout_s: float
 ) -> int | None:
-    """Tell a scheduler this one's generation, and return its own; None: it does not answer."""
+    """Send a scheduler this one's generation, and return its own; None: no response."""
     request = node_pb2.CompareGenerationsRequest(
         cluster_id=id_bytes(cluster.cluster_id),
         generation=cluster.generation,

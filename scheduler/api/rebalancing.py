@@ -33,7 +33,7 @@ class RebalancingHandlers:
 
     async def plan(self, request: cluster_pb2.PlanRebalanceRequest) -> HandlerResult:
         """Return the moves that would rebalance the nodes, or empty some of them."""
-        goal, moves_max = _parse_goal(request.goal, "goal"), _moves_max(request)
+        goal, moves_max = _parse_goal(request.goal, "goal"), _parse_moves_max(request)
         state = self._states.current()
         if state.memory is None:
             raise NotLeader("there is no leader to plan with", hint="try again in a moment")
@@ -58,7 +58,7 @@ class RebalancingHandlers:
             if request.HasField("settings")
             else None,
             _parse_goal(request.start, "start") if request.start else None,
-            _moves_max(request),
+            _parse_moves_max(request),
             request.stop,
         )
 
@@ -77,7 +77,7 @@ def _parse_goal(number: int, field: str) -> RebalanceGoal:
         ) from error
 
 
-def _moves_max(
+def _parse_moves_max(
     request: cluster_pb2.PlanRebalanceRequest | cluster_pb2.UpdateRebalancingRequest,
 ) -> int:
     moves_max = request.moves_max if request.HasField("moves_max") else MOVES_DEFAULT

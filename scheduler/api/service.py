@@ -36,19 +36,19 @@ class ClusterService:
     """One scheduler's client API: add it to a server, and close it after the server stops."""
 
     def __init__(self, environment: ApiEnvironment, channel_to: ChannelFactory) -> None:
-        """Serve in `environment`; open channels to other schedulers by `channel_to`."""
+        """Build the handlers; `channel_to` opens channels to other schedulers."""
         states = StateProvider(environment)
         commits = Committer(
             environment.store, environment.mirror, clock=environment.clock, ids=environment.ids
         )
-        self._calls = RpcMiddleware(environment, states, channel_to)
+        self._middleware = RpcMiddleware(environment, states, channel_to)
         reads = ReadHandlers(environment, states)
         previews = Previews(environment)
-        writes = WriteHandlers(environment, states, commits, previews, self._calls)
-        self._large = LargeProjects(environment, states, self._calls, reads, writes)
+        writes = WriteHandlers(environment, states, commits, previews, self._middleware)
+        self._large_projects = LargeProjects(environment, states, self._middleware, reads, writes)
         admission = Admission(environment, states, writes)
-        self._unary = (
-            UnaryRpc("GetProject", self._large.get_small, is_observed=True),
+        self._unary_rpcs = (
+            UnaryRpc("GetProject", self._large_projects.get_small, is_observed=True),
             UnaryRpc("GetIngress", IngressCalls(states).get, is_observed=True),
             *_state_rpcs(reads, writes),
             *_diagnostic_rpcs(environment, states, previews),
@@ -59,66 +59,74 @@ class ClusterService:
                 SecretsKeyHandlers(environment, states, writes),
             ),
         )
-        self._streams = StreamHandlers(environment, states, self._calls)
-        self._watches = Watches(environment, states, self._calls)
+        self._stream_handlers = StreamHandlers(environment, states, self._middleware)
+        self._watch_handler = Watches(environment, states, self._middleware)
 
     def add_to(self, server: grpc.aio.Server) -> None:
         """Register all calls with a server that is not started yet."""
-        handlers = {call.method: self._unary_handler(call) for call in self._unary}
-        handlers["Watch"] = _handler(
-            grpc.unary_stream_rpc_method_handler, self._watches.watch, "Watch"
+        handlers = {call.method: self._unary_handler(call) for call in self._unary_rpcs}
+        handlers["Watch"] = _grpc_method_handler(
+            grpc.unary_stream_rpc_method_handler, self._watch_handler.watch, "Watch"
         )
-        handlers["GetLargeProject"] = _handler(
-            grpc.unary_stream_rpc_method_handler, self._large.get, "GetLargeProject"
+        handlers["GetLargeProject"] = _grpc_method_handler(
+            grpc.unary_stream_rpc_method_handler, self._large_projects.get, "GetLargeProject"
         )
-        handlers["ApplyLargeProject"] = _handler(
-            grpc.stream_stream_rpc_method_handler, self._large.apply, "ApplyLargeProject"
+        handlers["ApplyLargeProject"] = _grpc_method_handler(
+            grpc.stream_stream_rpc_method_handler, self._large_projects.apply, "ApplyLargeProject"
         )
-        handlers["StreamLogs"] = _handler(
-            grpc.unary_stream_rpc_method_handler, self._streams.stream_logs, "StreamLogs"
+        handlers["StreamLogs"] = _grpc_method_handler(
+            grpc.unary_stream_rpc_method_handler, self._stream_handlers.stream_logs, "StreamLogs"
         )
-        handlers["Exec"] = _handler(
-            grpc.stream_stream_rpc_method_handler, self._streams.exec, "Exec"
+        handlers["Exec"] = _grpc_method_handler(
+            grpc.stream_stream_rpc_method_handler, self._stream_handlers.exec, "Exec"
         )
-        handlers["ForwardPort"] = _handler(
-            grpc.stream_stream_rpc_method_handler, self._streams.forward_port, "ForwardPort"
+        handlers["ForwardPort"] = _grpc_method_handler(
+            grpc.stream_stream_rpc_method_handler, self._stream_handlers.forward_port, "ForwardPort"
         )
-        handlers["CopyToTask"] = _handler(
-            grpc.stream_unary_rpc_method_handler, self._streams.copy_to_task, "CopyToTask"
+        handlers["CopyToTask"] = _grpc_method_handler(
+            grpc.stream_unary_rpc_method_handler, self._stream_handlers.copy_to_task, "CopyToTask"
         )
-        handlers["LoadImage"] = _handler(
-            grpc.stream_unary_rpc_method_handler, self._streams.load_image, "LoadImage"
+        handlers["LoadImage"] = _grpc_method_handler(
+            grpc.stream_unary_rpc_method_handler, self._stream_handlers.load_image, "LoadImage"
         )
-        handlers["CopyFromTask"] = _handler(
-            grpc.unary_stream_rpc_method_handler, self._streams.copy_from_task, "CopyFromTask"
+        handlers["CopyFromTask"] = _grpc_method_handler(
+            grpc.unary_stream_rpc_method_handler,
+            self._stream_handlers.copy_from_task,
+            "CopyFromTask",
         )
-        handlers["FetchImage"] = _handler(
-            grpc.unary_stream_rpc_method_handler, self._streams.fetch_image, "FetchImage"
+        handlers["FetchImage"] = _grpc_method_handler(
+            grpc.unary_stream_rpc_method_handler, self._stream_handlers.fetch_image, "FetchImage"
         )
-        handlers["InspectImages"] = _handler(
-            grpc.unary_stream_rpc_method_handler, self._streams.inspect_images, "InspectImages"
+        handlers["InspectImages"] = _grpc_method_handler(
+            grpc.unary_stream_rpc_method_handler,
+            self._stream_handlers.inspect_images,
+            "InspectImages",
         )
-        handlers["ListStorage"] = _handler(
-            grpc.unary_stream_rpc_method_handler, self._streams.list_storage, "ListStorage"
+        handlers["ListStorage"] = _grpc_method_handler(
+            grpc.unary_stream_rpc_method_handler, self._stream_handlers.list_storage, "ListStorage"
         )
-        handlers["RemoveStorage"] = _handler(
-            grpc.unary_stream_rpc_method_handler, self._streams.remove_storage, "RemoveStorage"
+        handlers["RemoveStorage"] = _grpc_method_handler(
+            grpc.unary_stream_rpc_method_handler,
+            self._stream_handlers.remove_storage,
+            "RemoveStorage",
         )
         generic = grpc.method_handlers_generic_handler(SERVICE_NAME, handlers)
         server.add_generic_rpc_handlers((generic,))
 
     async def close(self) -> None:
         """Close the channels to other schedulers."""
-        await self._calls.close()
+        await self._middleware.close()
 
     def _unary_handler(self, call: UnaryRpc) -> Any:
         async def answer(request: Message, context: Any) -> Message:
-            return await self._calls.unary(call, request, context)
+            return await self._middleware.unary(call, request, context)
 
-        return _handler(grpc.unary_unary_rpc_method_handler, answer, call.method)
+        return _grpc_method_handler(grpc.unary_unary_rpc_method_handler, answer, call.method)
 
 
-def _handler(make: Callable[..., Any], behaviour: Callable[..., Any], method: str) -> Any:
+def _grpc_method_handler(
+    make: Callable[..., Any], behaviour: Callable[..., Any], method: str
+) -> Any:
     request_type: type[Message] = getattr(cluster_pb2, f"{method}Request")
     return make(
         behaviour,

@@ -59,9 +59,10 @@ def _are_all_connected_or_down(snapshot: Snapshot, streams: NodeStreams) -> bool
     missing = snapshot.nodes.keys() - set(streams.connected())
     if not missing:
         return True
-    seen = streams.observations.observed().nodes
+    observed = streams.observations.observed().nodes
     return all(
-        node_id in seen and seen[node_id].condition is NodeCondition.DOWN for node_id in missing
+        node_id in observed and observed[node_id].condition is NodeCondition.DOWN
+        for node_id in missing
     )
 
 

@@ -42,7 +42,10 @@ class ImageCopies:
         for node_id, lookup in sources:
             has_begun = False
             try:
-                async with self._slots, contextlib.aclosing(self._read(node_id, lookup)) as pieces:
+                async with (
+                    self._slots,
+                    contextlib.aclosing(self._read_from_node(node_id, lookup)) as pieces,
+                ):
                     async for piece in pieces:
                         has_begun = True
                         yield piece
@@ -54,7 +57,9 @@ class ImageCopies:
                 return
         raise Unavailable(failure) if failure else NotFound("no other node has the image")
 
-    async def _read(self, node_id: NodeId, lookup: ImageLookup) -> AsyncGenerator[bytes, None]:
+    async def _read_from_node(
+        self, node_id: NodeId, lookup: ImageLookup
+    ) -> AsyncGenerator[bytes, None]:
         async with self._relays.open(node_id, OpenRelay(save_image=lookup)) as relay:
             output = relay.output()
             while True:

@@ -47,15 +47,15 @@ class NodeRelay:
         """Make a relay that the node has not opened yet."""
         self.node_id = node_id
         self.copied_bytes = 0
-        self._context: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        self._grpc_context: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._closed = asyncio.Event()
         self._has_ended = False
 
     async def serve(self, context: Any) -> None:
         """Hand the node's call to the user's side until one of them ends it."""
-        if self._context.done():
+        if self._grpc_context.done():
             return  # the user has given up
-        self._context.set_result(context)
+        self._grpc_context.set_result(context)
         try:
             await self._closed.wait()
         finally:
@@ -64,19 +64,19 @@ class NodeRelay:
 
     async def opened(self) -> None:
         """Wait for the node."""
-        await asyncio.shield(self._context)
+        await asyncio.shield(self._grpc_context)
 
     def close(self) -> None:
         """End the relay: the node's call ends, and a waiting caller gets an error."""
         self._has_ended = True
-        if not self._context.done():
-            self._context.set_exception(self._connection_lost_error())
-            self._context.exception()  # mark as retrieved: perhaps nobody waits
+        if not self._grpc_context.done():
+            self._grpc_context.set_exception(self._connection_lost_error())
+            self._grpc_context.exception()  # mark as retrieved: perhaps nobody waits
         self._closed.set()
 
     async def output(self) -> AsyncIterator[RelayOutput]:
         """Yield what the node sends, until its end; see `api.core.interfaces.Relay`."""
-        context = await self._context
+        context = await self._grpc_context
         while True:
             try:
                 request = await context.read()
@@ -105,7 +105,7 @@ class NodeRelay:
         await self._write(node_pb2.RelayResponse(archive_end=True))
 
     async def _write(self, response: node_pb2.RelayResponse) -> None:
-        context = await self._context
+        context = await self._grpc_context
         if self._has_ended:
             raise self._connection_lost_error()
         try:
@@ -142,32 +142,32 @@ class Relays:
             random_bits: Source of ids, unguessable.
             clock: Measures how long a node may take.
         """
-        self._streams = streams
+        self._get_streams = streams
         self._random_bits = random_bits
         self._clock = clock
-        self._waiting: dict[bytes, NodeRelay] = {}
-        self._open: set[NodeRelay] = set()
+        self._pending_by_id: dict[bytes, NodeRelay] = {}
+        self._active_relays: set[NodeRelay] = set()
 
     @contextlib.asynccontextmanager
     async def open(self, node_id: NodeId, request: OpenRelay) -> AsyncIterator[NodeRelay]:
         """Request a relay of a node and wait for it; see `api.core.interfaces.RelayBroker`."""
-        streams = self._streams()
-        if len(self._open) >= RELAYS_MAX:
+        streams = self._get_streams()
+        if len(self._active_relays) >= RELAYS_MAX:
             raise ResourceExhausted(
                 f"this scheduler already serves {RELAYS_MAX} logs, commands and copies",
                 hint="end some of them",
             )
         relay = NodeRelay(node_id)
         relay_id = self._random_bits(ID_BYTES * 8).to_bytes(ID_BYTES, "big")
-        self._open.add(relay)
-        self._waiting[relay_id] = relay
+        self._active_relays.add(relay)
+        self._pending_by_id[relay_id] = relay
         try:
             streams.open_relay(node_id, replace(request, relay_id=relay_id))
             await self._wait_until_open(relay)
             yield relay
         finally:
-            self._waiting.pop(relay_id, None)
-            self._open.discard(relay)
+            self._pending_by_id.pop(relay_id, None)
+            self._active_relays.discard(relay)
             relay.close()
 
     def claim(self, hello: node_pb2.RelayHello) -> NodeRelay:
@@ -178,16 +178,16 @@ class Relays:
             InvalidRequest: An id is malformed.
             NotLeader: Another scheduler leads.
         """
-        relay = self._waiting.pop(hello.relay_id, None)
+        relay = self._pending_by_id.pop(hello.relay_id, None)
         node_id = NodeId(id_text(hello.node_id))
-        life = self._streams().observations.life(node_id)
+        life = self._get_streams().observations.life(node_id)
         if relay is None or relay.node_id != node_id or life != hello.life:
             raise PermissionDenied("this relay was not requested, or is open already")
         return relay
 
     def close(self) -> None:
         """End all relays: this scheduler no longer leads."""
-        for relay in self._open:
+        for relay in self._active_relays:
             relay.close()
 
     async def _wait_until_open(self, relay: NodeRelay) -> None:

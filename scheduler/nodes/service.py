@@ -128,22 +128,22 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """
         self._identity = identity
         self._store = store
-        self._snapshot = snapshot
+        self._get_snapshot = snapshot
         self._wait_revision = wait_revision
         self._leadership = leadership
         self._read_content = read_content
-        self._note_leader = note_leader
+        self._on_leader_probe = note_leader
         self._clock = clock
         self._log = log
         self._streams: NodeStreams | None = None
-        self._turns = LoopThrottle()
-        self._admissions = asyncio.Semaphore(ADMISSIONS_MAX)
-        self._nodes: Mapping[NodeId, NodeRecord] = {}
-        self._registered: frozenset[NodeId] = frozenset()
+        self._loop_throttle = LoopThrottle()
+        self._admission_semaphore = asyncio.Semaphore(ADMISSIONS_MAX)
+        self._cached_node_records: Mapping[NodeId, NodeRecord] = {}
+        self._cached_node_ids: frozenset[NodeId] = frozenset()
         self._reserved_subnets: set[int] = (
             set()
         )  # subnets, by position, of nodes that are being registered
-        self._callers: Callers | None = None
+        self._authenticator: Callers | None = None
         self.relays = Relays(self._current_streams, random_bits=random_bits, clock=clock)
         self._image_copies = ImageCopies(self.relays)
 
@@ -154,7 +154,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             server: The server.
             callers: Authenticates callers; None: every caller is trusted.
         """
-        self._callers = callers
+        self._authenticator = callers
         node_pb2_grpc.add_NodeServiceServicer_to_server(self, server)
 
     # ---- the term
@@ -167,7 +167,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
     def begin(self, epoch: Epoch) -> NodeStreams:
         """Lead from now on: nodes may connect."""
         assert self._streams is None, "the last term has not ended"
-        snapshot = self._snapshot()
+        snapshot = self._get_snapshot()
         down = {
             node_id
             for node_id, verdict in snapshot.node_verdicts.items()
@@ -177,23 +177,23 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             epoch,
             clock=self._clock,
             log=self._log,
-            registered=self._registered_now,
+            registered=self._registered_node_ids,
             expected=frozenset(snapshot.nodes) - down,
         )
         return self._streams
 
-    def _registered_now(self) -> frozenset[NodeId]:
+    def _registered_node_ids(self) -> frozenset[NodeId]:
         """Return the registered nodes; the last known ones while the mirror resyncs."""
         with contextlib.suppress(Unavailable):
-            nodes = self._snapshot().nodes
-            if nodes is not self._nodes:
-                self._nodes, self._registered = nodes, frozenset(nodes)
-        return self._registered
+            nodes = self._get_snapshot().nodes
+            if nodes is not self._cached_node_records:
+                self._cached_node_records, self._cached_node_ids = nodes, frozenset(nodes)
+        return self._cached_node_ids
 
     def end(self) -> None:
         """End the term: every stream ends with the new leader's address, if it is known."""
         if self._streams is not None:
-            self._streams.close(self._not_leader())
+            self._streams.close(self._not_leader_message())
             self._streams = None
         self.relays.close()
 
@@ -201,16 +201,18 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Judge nodes and send them their configuration until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(streams.run(), name="judge-nodes")
-            group.create_task(self._configure(streams), name="configure-nodes")
+            group.create_task(self._push_node_configs(streams), name="configure-nodes")
             retiring = retire_gossip_keys(
-                self._store, self._snapshot, streams, self._clock, self._log
+                self._store, self._get_snapshot, streams, self._clock, self._log
             )
             group.create_task(retiring, name="retire-keys")
             moving = announce_migration(
-                self._store, self._snapshot, streams, self._clock, self._log
+                self._store, self._get_snapshot, streams, self._clock, self._log
             )
             group.create_task(moving, name="tell-move")
-            roles = sync_node_roles(self._store, self._snapshot, streams, self._clock, self._log)
+            roles = sync_node_roles(
+                self._store, self._get_snapshot, streams, self._clock, self._log
+            )
             group.create_task(roles, name="keep-roles")
 
     def _current_streams(self) -> NodeStreams:
@@ -231,7 +233,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Serve a node's stream; see node.proto."""
         del request_iterator  # read through the context
         try:
-            self._snapshot()
+            self._get_snapshot()
         except Unavailable as error:  # just started: the node tries another scheduler
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
         hello = await self._read_hello(context)
@@ -242,19 +244,19 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             return
         streams = self._streams or await self._wait_for_election(hello)
         if streams is None:
-            await self._write(context, self._not_leader(), None)
+            await self._write(context, self._not_leader_message(), None)
             return
         node = hello.node
-        if original := await streams.find_original(node.node_id, node.boot_id, _host_of(context)):
+        if original := await streams.find_original(node.node_id, node.boot_id, _peer_host(context)):
             text = f"this host is a copy of {node.name}, which runs at {original}"
             await self._write(context, m.Refused(m.RefusedReason.CLONE, text, 30.0), None)
             return
-        async with self._admissions:
-            opened = await self._opened(hello, streams)
+        async with self._admission_semaphore:
+            opened = await self._admit_and_open(hello, streams)
         if not isinstance(opened, Link):
             await self._write(context, opened, None)
             return
-        opened.host = _host_of(context)
+        opened.host = _peer_host(context)
         try:
             await self._pump_messages(context, opened, streams)
         finally:
@@ -263,7 +265,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
     async def CheckIdentity(self, request: Any, context: Any) -> node_pb2.CheckIdentityResponse:
         """Tell a starting host whether another one runs under its node id."""
         try:
-            if request.cluster_id != id_bytes(self._snapshot().cluster.cluster_id):
+            if request.cluster_id != id_bytes(self._get_snapshot().cluster.cluster_id):
                 raise PermissionDenied("this scheduler serves another cluster")
             node_id = NodeId(id_text(request.node_id))
             self._check_caller(context, node_id)
@@ -271,7 +273,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         except DrayError as error:
             await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
             raise
-        original = await streams.find_original(node_id, request.boot_id, _host_of(context))
+        original = await streams.find_original(node_id, request.boot_id, _peer_host(context))
         return node_pb2.CheckIdentityResponse(original_address=original)
 
     async def _wait_for_election(self, hello: m.Hello) -> NodeStreams | None:
@@ -282,30 +284,32 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         with contextlib.suppress(TimeoutError, Unavailable):
             async with asyncio.timeout(ELECTION_WAIT_TIMEOUT_S):
                 while self._streams is None and self._has_lost_leader(hello):
-                    newer = StoreRevision(self._snapshot().revision + 1)
+                    newer = StoreRevision(self._get_snapshot().revision + 1)
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(ELECTION_POLL_INTERVAL_S):
                             await self._wait_revision(newer)
         return self._streams
 
     def _has_lost_leader(self, hello: m.Hello) -> bool:
-        leader, seen = self._leadership.leader(), hello.last_leader
+        leader, probe = self._leadership.leader(), hello.last_leader
         if leader is None:
             return True
-        is_silent = seen is not None and seen.reach is ReachKind.SILENT
+        is_silent = probe is not None and probe.reach is ReachKind.SILENT
         return is_silent and leader.epoch == hello.last_leader_epoch
 
-    async def _opened(self, hello: m.Hello, streams: NodeStreams) -> Link | m.Refused | m.NotLeader:
+    async def _admit_and_open(
+        self, hello: m.Hello, streams: NodeStreams
+    ) -> Link | m.Refused | m.NotLeader:
         """Return the stream of a node that may connect, or the refusal."""
         try:
             admitted = await self._admit(hello, streams)
             if not isinstance(admitted, m.Refused | m.NotLeader):
-                async with self._turns:
-                    push = build_assignment_push(self._snapshot(), hello.node.node_id)
-                    welcome = self._welcome(admitted, hello, streams)
+                async with self._loop_throttle:
+                    push = build_assignment_push(self._get_snapshot(), hello.node.node_id)
+                    welcome = self._build_welcome(admitted, hello, streams)
                     return streams.open(hello, welcome, push)
         except Unavailable:  # the term has ended, or the mirror is resyncing
-            admitted = self._not_leader()
+            admitted = self._not_leader_message()
         self._log.info(
             "node refused",
             node=hello.node.name,
@@ -321,7 +325,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             hello = None if request is grpc.aio.EOF else UP.from_proto(request)
             if isinstance(hello, m.Hello):
                 cluster_id = id_text(request.cluster_id) if request.cluster_id else ""
-                return check_cluster_id(hello, cluster_id, self._snapshot().cluster) or hello
+                return check_cluster_id(hello, cluster_id, self._get_snapshot().cluster) or hello
         except InvalidRequest as error:
             return m.Refused(m.RefusedReason.PROTOCOL, str(error), retry_after_s=30.0)
         except TimeoutError:
@@ -329,9 +333,9 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         return m.Refused(m.RefusedReason.PROTOCOL, "the first message must be a Hello")
 
     @property
-    def _has_authority(self) -> bool:
+    def _has_ca(self) -> bool:
         """Whether the cluster has a CA, so that nodes are authenticated."""
-        return self._callers is not None and self._callers.has_authority
+        return self._authenticator is not None and self._authenticator.has_authority
 
     def _authenticate_hello(self, hello: m.Hello, context: Any) -> m.Hello | m.Refused:
         """Return the Hello, or a refusal if the caller is not the node that it names."""
@@ -340,8 +344,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         except PermissionDenied as error:
             self._log.warning("node refused", node_id=hello.node.node_id, reason=error.message)
             return m.Refused(m.RefusedReason.NOT_REGISTERED, str(error), retry_after_s=30.0)
-        self._take_evidence(hello)
-        authority_id = self._callers.authority_of(context) if self._callers else ""
+        self._record_leader_probe(hello)
+        authority_id = self._authenticator.authority_of(context) if self._authenticator else ""
         node = replace(hello.node, authority_id=authority_id, wire_minor=hello.wire_minor)
         return replace(hello, node=node)
 
@@ -351,8 +355,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         Raises:
             PermissionDenied: It is not.
         """
-        if self._callers is not None:
-            self._callers.check_node(context, node_id)
+        if self._authenticator is not None:
+            self._authenticator.check_node(context, node_id)
 
     async def _admit(
         self, hello: m.Hello, streams: NodeStreams
@@ -363,7 +367,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         except DrayError:
             return m.NotLeader()  # the store is unavailable: the node retries
         for _ in range(REGISTER_TRIES_MAX):
-            snapshot = self._snapshot()
+            snapshot = self._get_snapshot()
             refused = check_hello(hello, snapshot.cluster, streams.epoch, self._identity.version)
             now_unix_s = self._clock.unix_s()
             result = refused or find_or_register(
@@ -371,7 +375,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
                 snapshot,
                 now_unix_s,
                 taken=self._reserved_subnets,
-                has_authority=self._has_authority,
+                has_authority=self._has_ca,
                 was_removed=was_removed,
             )
             is_gone = isinstance(result, m.Refused) and result.reason is m.RefusedReason.REMOVED
@@ -380,7 +384,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             if isinstance(result, m.Refused) or result.txn is None:
                 return result
             try:
-                with self._taking(result.subnet):
+                with self._reserve_subnet(result.subnet):
                     if await self._register(result.txn):
                         self._log.info(
                             "node registered", node=result.record.name, node_id=hello.node.node_id
@@ -394,7 +398,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     async def _was_removed(self, hello: m.Hello) -> bool:
         """Return whether the removal of a node from an earlier generation is on record."""
-        snapshot, node_id = self._snapshot(), hello.node.node_id
+        snapshot, node_id = self._get_snapshot(), hello.node.node_id
         if node_id in snapshot.nodes or not 0 < hello.generation < snapshot.cluster.generation:
             return False
         item = (await self._store.get(removed_node_key(node_id))).item
@@ -403,11 +407,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
     async def _register(self, txn: Txn) -> bool:
         """Write an entry, and wait for the mirror; return False after a conflict."""
         outcome = await self._store.commit(txn)
-        await self._catch_up(outcome.revision)
+        await self._wait_for_mirror(outcome.revision)
         return not isinstance(outcome, Conflict)
 
     @contextlib.contextmanager
-    def _taking(self, subnet: int | None) -> Iterator[None]:
+    def _reserve_subnet(self, subnet: int | None) -> Iterator[None]:
         """Reserve a subnet while its node is being registered."""
         taken = set() if subnet is None else {subnet}
         self._reserved_subnets |= taken
@@ -416,7 +420,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         finally:
             self._reserved_subnets -= taken
 
-    async def _catch_up(self, revision: StoreRevision) -> None:
+    async def _wait_for_mirror(self, revision: StoreRevision) -> None:
         """Wait at most 1 s until the mirror has reached a revision."""
         try:
             async with asyncio.timeout(1.0):
@@ -427,20 +431,20 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
     async def _pump_messages(self, context: Any, link: Link, streams: NodeStreams) -> None:
         """Carry messages both ways until one side ends the stream."""
         async with asyncio.TaskGroup() as group:
-            reading = group.create_task(self._read_all(context, link, streams), name="read")
-            await self._write_all(context, link, streams.epoch)
+            reading = group.create_task(self._read_messages(context, link, streams), name="read")
+            await self._write_messages(context, link, streams.epoch)
             reading.cancel()
 
-    async def _read_all(self, context: Any, link: Link, streams: NodeStreams) -> None:
+    async def _read_messages(self, context: Any, link: Link, streams: NodeStreams) -> None:
         """Handle a node's messages until it ends the stream; unreadable ones are skipped."""
         while (request := await context.read()) is not grpc.aio.EOF:
-            async with self._turns:
-                error = call_catching_errors(partial(_receive, streams, link, request))
+            async with self._loop_throttle:
+                error = call_catching_errors(partial(_decode_and_dispatch, streams, link, request))
                 if error is not None:
                     streams.unread(link, error)
         streams.closed(link)
 
-    async def _write_all(self, context: Any, link: Link, epoch: Epoch) -> None:
+    async def _write_messages(self, context: Any, link: Link, epoch: Epoch) -> None:
         while (message := await link.next()) is not None:
             is_last = isinstance(message, m.Refused | m.NotLeader)
             try:
@@ -455,20 +459,20 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
     async def _write(self, context: Any, message: m.Down, epoch: Epoch | None) -> None:
         response = DOWN.to_proto(
             message,
-            cluster_id=id_bytes(self._snapshot().cluster.cluster_id),
+            cluster_id=id_bytes(self._get_snapshot().cluster.cluster_id),
             epoch=None if epoch is None else to_proto(epoch, state_pb2.Epoch),
             sent_unix_s=self._clock.unix_s(),
         )
         await context.write(response)
 
-    def _take_evidence(self, hello: m.Hello) -> None:
+    def _record_leader_probe(self, hello: m.Hello) -> None:
         """Record a node's probe result for the last leader's host, unless the node was removed."""
-        if self._has_authority and hello.node.node_id not in self._snapshot().nodes:
+        if self._has_ca and hello.node.node_id not in self._get_snapshot().nodes:
             return
         if hello.last_leader is not None and hello.last_leader_epoch is not None:
-            self._note_leader(hello.last_leader, hello.last_leader_epoch)
+            self._on_leader_probe(hello.last_leader, hello.last_leader_epoch)
 
-    def _not_leader(self) -> m.NotLeader:
+    def _not_leader_message(self) -> m.NotLeader:
         leader = self._leadership.leader()
         if leader is None or leader.scheduler_id == self._identity.scheduler_id:
             return m.NotLeader()
@@ -476,15 +480,17 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     # ---- configuration of nodes
 
-    def _welcome(self, admitted: Registration, hello: m.Hello, streams: NodeStreams) -> m.Welcome:
-        snapshot = self._snapshot()
+    def _build_welcome(
+        self, admitted: Registration, hello: m.Hello, streams: NodeStreams
+    ) -> m.Welcome:
+        snapshot = self._get_snapshot()
         seeds = _gossip_seeds(streams, hello.node.node_id)
         config = m.NodeConfig(
             admitted.record,
             snapshot.keyring,
             seeds,
             _scheduler_addresses(snapshot),
-            authorities=self._authorities(snapshot),
+            authorities=self._trusted_ca_ids(snapshot),
         )
         return m.Welcome(
             snapshot.cluster,
@@ -495,13 +501,13 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             self._identity.node_id,
         )
 
-    def _authorities(self, snapshot: Snapshot) -> tuple[str, ...]:
+    def _trusted_ca_ids(self, snapshot: Snapshot) -> tuple[str, ...]:
         """Return the ids of the CAs that nodes should trust, the signing one first."""
-        if not self._has_authority or snapshot.authority is None:
+        if not self._has_ca or snapshot.authority is None:
             return ()
         return tuple(map(ca_id_of, active_cas(snapshot.authority, self._clock.unix_s())))
 
-    async def _configure(self, streams: NodeStreams) -> None:
+    async def _push_node_configs(self, streams: NodeStreams) -> None:
         """Send nodes their configuration whenever something of it has changed."""
         last_sent: tuple[Snapshot, list[NodeId], tuple[str, ...]] | None = None
         last_version: tuple[object, ...] = ()
@@ -510,10 +516,10 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         while True:
             await sleep_in_step(self._clock, CONFIGURE_INTERVAL_S)
             try:
-                snapshot = self._snapshot()
+                snapshot = self._get_snapshot()
             except Unavailable:  # the mirror is resyncing
                 continue
-            authorities = self._authorities(snapshot)
+            authorities = self._trusted_ca_ids(snapshot)
             version = (snapshot.revision, streams.opened_count, authorities)
             if version == last_version:
                 continue
@@ -543,12 +549,14 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Return the content of a config or secret that the node's assignment refers to."""
         try:
             self._check_caller(context, NodeId(id_text(request.node_id)))
-            return await self._content(request)
+            return await self._read_assigned_content(request)
         except DrayError as error:
             await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
             raise
 
-    async def _content(self, request: node_pb2.GetContentRequest) -> node_pb2.GetContentResponse:
+    async def _read_assigned_content(
+        self, request: node_pb2.GetContentRequest
+    ) -> node_pb2.GetContentResponse:
         streams = self._current_streams()
         node_id = NodeId(id_text(request.node_id))
         observations = streams.observations
@@ -578,9 +586,11 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             infos = filter(None, map(observations.info, streams.connected()))
             platforms = {info.node_id: info.platform for info in infos}
             observed = observations.observed()
-            away = {peer for peer, node in observed.nodes.items() if node.engine_away_since_unix_s}
+            engines_down = {
+                peer for peer, node in observed.nodes.items() if node.engine_away_since_unix_s
+            }
             sources = image_sources(
-                self._snapshot(), observed.attempts, platforms, node_id, task_id, away
+                self._get_snapshot(), observed.attempts, platforms, node_id, task_id, engines_down
             )
             async with contextlib.aclosing(self._image_copies.archive(sources)) as pieces:
                 async for piece in pieces:
@@ -606,13 +616,13 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             await relay.serve(context)
 
 
-def _host_of(context: Any) -> str:
+def _peer_host(context: Any) -> str:
     """Return the IP address that a call comes from; gRPC writes "ipv4:HOST:PORT"."""
     peer = context.peer() if hasattr(context, "peer") else ""  # streams in memory have none
     return unquote(peer).partition(":")[2].rpartition(":")[0].strip("[]")
 
 
-def _receive(streams: NodeStreams, link: Link, request: Any) -> None:
+def _decode_and_dispatch(streams: NodeStreams, link: Link, request: Any) -> None:
     message = UP.from_proto(request)
     if message is not None:
         streams.receive(link, message)

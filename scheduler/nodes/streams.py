@@ -83,7 +83,7 @@ class Link:
         self.activity = asyncio.Event()  # set by each message of the node, and by the stream's end
         self._outbox = Outbox()
         self._has_output = asyncio.Event()
-        self._last: Down | None = None
+        self._final_message: Down | None = None
         self._is_ending = False
 
     def put(self, message: Down) -> None:
@@ -100,7 +100,7 @@ class Link:
     def end(self, message: Down | None = None) -> None:
         """Send what is unsent, then this, then nothing more."""
         if not self._is_ending:
-            self._is_ending, self._last = True, message
+            self._is_ending, self._final_message = True, message
             self._has_output.set()
 
     async def next(self) -> Down | None:
@@ -110,7 +110,7 @@ class Link:
             if message is not None:
                 return message
             if self._is_ending:
-                last, self._last = self._last, None
+                last, self._final_message = self._final_message, None
                 return last
             self._has_output.clear()
             await self._has_output.wait()
@@ -153,13 +153,13 @@ class NodeStreams:
         self._sessions = Sessions(self.observations, started_s)
         self._clock = clock
         self._log = log
-        self._registered = registered
+        self._get_registered_nodes = registered
         self.opened_count = 0
-        self._numbers = iter(numbers) if numbers else itertools.count(1)
-        self._links: dict[int, Link] = {}
-        self._changed = asyncio.Event()
-        self._tick_needed = asyncio.Event()  # something may have ended the calm
-        self._changes: list[ConditionChange] = []
+        self._stream_numbers = iter(numbers) if numbers else itertools.count(1)
+        self._connections: dict[int, Link] = {}
+        self._round_needed = asyncio.Event()
+        self._tick_needed = asyncio.Event()  # a node's condition may change
+        self._condition_changes: list[ConditionChange] = []
         self._has_term_ended = False
         self._boot_unix_s = clock.unix_s() - clock.boottime_s()
 
@@ -185,7 +185,7 @@ class NodeStreams:
         """Update what changes with time alone; due every `TICK_INTERVAL_S`."""
         now_unix_s = self.read_clock()
         self.observations.forget_clones(now_unix_s)
-        self._handle(Ticked(self._registered(), now_unix_s))
+        self._handle_event(Ticked(self._get_registered_nodes(), now_unix_s))
 
     def read_clock(self) -> float:
         """Return the wall clock; if it has jumped, first shift all observed times with it."""
@@ -194,9 +194,9 @@ class NodeStreams:
         if abs(step_s := self._boot_unix_s - before_s) >= CLOCK_STEP_S:
             self._log.warning("the clock was set", duration_ms=round(step_s * 1000))
             self.observations.shift_clock(step_s)
-            for link in self._links.values():
+            for link in self._connections.values():
                 link.put(Ping(0))  # nodes compare their clocks with each message
-            self._changed.set()
+            self._round_needed.set()
         return now_unix_s
 
     # ---- streams
@@ -210,10 +210,10 @@ class NodeStreams:
         if self._has_term_ended:
             raise Unavailable("this scheduler no longer leads")
         self.opened_count += 1
-        link = Link(next(self._numbers))
+        link = Link(next(self._stream_numbers))
         link.config = welcome.config
-        self._links[link.stream] = link
-        self._handle(Opened(link.stream, hello, welcome, push, self.read_clock()))
+        self._connections[link.stream] = link
+        self._handle_event(Opened(link.stream, hello, welcome, push, self.read_clock()))
         return link
 
     async def find_original(self, node_id: NodeId, boot_id: str, address: str) -> str:
@@ -231,7 +231,7 @@ class NodeStreams:
         Returns:
             The original's IP address; empty: no other host runs as this node.
         """
-        link, info = self._link(node_id), self.observations.info(node_id)
+        link, info = self._connection_of(node_id), self.observations.info(node_id)
         if link is None or info is None or not boot_id or info.boot_id in ("", boot_id):
             return ""
         if address == info.advertise_address != link.host:
@@ -242,7 +242,7 @@ class NodeStreams:
         link.activity.clear()
         link.put(Ping(0))  # the pings of `Sessions` count from 1
         await first_of(link.activity.wait(), self._clock.sleep(CLONE_CHECK_TIMEOUT_S))
-        if not link.activity.is_set() or self._link(node_id) is not link:
+        if not link.activity.is_set() or self._connection_of(node_id) is not link:
             return ""
         message = (
             f"a copy of this node's disk was started at {address}, and runs no tasks: run "
@@ -250,7 +250,7 @@ class NodeStreams:
         )
         self.observations.note_clone(node_id, message, self._clock.unix_s())
         self._log.warning("copy of a node refused", node=info.name, address=address)
-        self._changed.set()
+        self._round_needed.set()
         return info.advertise_address
 
     def receive(self, link: Link, message: Up) -> None:
@@ -259,7 +259,7 @@ class NodeStreams:
         node_id = self._sessions.node_of(link.stream)
         if isinstance(message, GrantRequest) and node_id is not None:
             self.granting.ask(node_id, link, message)
-        self._handle(Received(link.stream, message, self.read_clock()))
+        self._handle_event(Received(link.stream, message, self.read_clock()))
 
     def unread(self, link: Link, error: Exception) -> None:
         """Note that a message of a node cannot be read; it is skipped, and the stream continues."""
@@ -268,21 +268,21 @@ class NodeStreams:
         if node_id is None or not self.observations.note_unreadable_report(node_id, reason):
             return
         self._log.error("report cannot be read", node_id=node_id, exc_info=error)
-        self._changed.set()
+        self._round_needed.set()
 
     def closed(self, link: Link) -> None:
         """Note that a stream has ended; repeating it is harmless."""
         link.end()
         link.activity.set()
-        if self._links.pop(link.stream, None) is not None:
-            self._handle(Closed(link.stream))
+        if self._connections.pop(link.stream, None) is not None:
+            self._handle_event(Closed(link.stream))
 
     def close(self, message: Down) -> None:
         """End the term: every stream ends with this message."""
         self._has_term_ended = True
-        for link in self._links.values():
+        for link in self._connections.values():
             link.end(message)
-        self._changed.set()
+        self._round_needed.set()
 
     # ---- what the leader sends
 
@@ -292,14 +292,14 @@ class NodeStreams:
         Args:
             push: Its `specs` hold every revision that its tasks run.
         """
-        self._handle(Assigned(push))
+        self._handle_event(Assigned(push))
 
     def configure(self, node_id: NodeId, config: NodeConfig) -> None:
         """Send a node its configuration, if it differs from the last one on its stream.
 
         Gossip's seeds are not compared: only a node that joins needs them.
         """
-        link = self._link(node_id)
+        link = self._connection_of(node_id)
         if link is None or (link.config is not None and _is_same_config(link.config, config)):
             return
         link.config = config
@@ -307,18 +307,20 @@ class NodeStreams:
 
     def tell_proxy(self, node_id: NodeId, config: IngressConfig) -> None:
         """Send a node its proxy configuration, if it differs from the last one on its stream."""
-        link = self._link(node_id)
+        link = self._connection_of(node_id)
         if link is not None and link.ingress != config:
             link.ingress = config
             link.put(config)
 
     def connected(self) -> list[NodeId]:
         """Return the nodes with a stream that is up, by id."""
-        return [node_id for node_id in self._sessions.nodes() if self._link(node_id)]
+        return [node_id for node_id in self._sessions.nodes() if self._connection_of(node_id)]
 
     def connected_after(self, node_id: NodeId, count: int) -> list[NodeId]:
         """Return up to `count` other nodes with a stream that is up, next in the ring of ids."""
-        others = (other_id for other_id in self._sessions.after(node_id) if self._link(other_id))
+        others = (
+            other_id for other_id in self._sessions.after(node_id) if self._connection_of(other_id)
+        )
         return list(itertools.islice(others, count))
 
     @property
@@ -336,13 +338,13 @@ class NodeStreams:
 
     def remove_volumes(self, node_id: NodeId, project: str, names: tuple[str, ...]) -> None:
         """Tell a node to remove volumes of a project; without a stream nothing is sent."""
-        link = self._link(node_id)
+        link = self._connection_of(node_id)
         if link is not None:
             link.put(RemoveVolumes(project, names))
 
     def rejoin(self, node_id: NodeId, message: Rejoin) -> bool:
         """Tell a node to join the cluster again; return whether it has a stream."""
-        link = self._link(node_id)
+        link = self._connection_of(node_id)
         if link is not None:
             link.put(message)
         return link is not None
@@ -359,8 +361,8 @@ class NodeStreams:
 
     async def wait_changed(self) -> None:
         """Wait until something that planning depends on was reported since the last call."""
-        await self._changed.wait()
-        self._changed.clear()
+        await self._round_needed.wait()
+        self._round_needed.clear()
 
     def traffic(self) -> TrafficRates:
         """Return the requests that the ingress proxies served in the last minute."""
@@ -368,48 +370,48 @@ class NodeStreams:
 
     def take_changes(self) -> tuple[ConditionChange, ...]:
         """Return the changes of condition since the last call, at most `CHANGES_KEPT_MAX`."""
-        changes, self._changes = tuple(self._changes), []
+        changes, self._condition_changes = tuple(self._condition_changes), []
         return changes
 
     # ---- inside
 
-    def _link(self, node_id: NodeId) -> Link | None:
+    def _connection_of(self, node_id: NodeId) -> Link | None:
         stream = self._sessions.stream_of(node_id)
-        return None if stream is None else self._links.get(stream)
+        return None if stream is None else self._connections.get(stream)
 
     def _send_or_raise(self, node_id: NodeId, message: Down) -> None:
-        link = self._link(node_id)
+        link = self._connection_of(node_id)
         if link is None:
             raise Unavailable(f"node {node_id} has no stream to the leader")
         link.put(message)
 
-    def _handle(self, event: Event) -> None:
+    def _handle_event(self, event: Event) -> None:
         if isinstance(event, Opened | Closed) or (
             isinstance(event, Received) and isinstance(event.message, EvidenceReport | Goodbye)
         ):
             self._tick_needed.set()
         for effect in self._sessions.handle(event, self._clock.monotonic_s()):
-            self._perform(effect)
+            self._perform_effect(effect)
 
-    def _perform(self, effect: Effect) -> None:
+    def _perform_effect(self, effect: Effect) -> None:
         match effect:
             case SendMessage(stream, message):
-                if stream in self._links:
-                    self._links[stream].put(message)
+                if stream in self._connections:
+                    self._connections[stream].put(message)
             case SendAssignment(stream, push):
-                if stream in self._links:
-                    self._links[stream].put_assignment(push)
+                if stream in self._connections:
+                    self._connections[stream].put_assignment(push)
             case EndStream(stream, message):
-                if stream in self._links:
-                    self._links[stream].end(message)
+                if stream in self._connections:
+                    self._connections[stream].end(message)
             case RoundNeeded():
-                self._changed.set()
+                self._round_needed.set()
             case ConditionsChanged(changes):
                 self._record_changes(changes)
 
     def _record_changes(self, changes: tuple[ConditionChange, ...]) -> None:
-        self._changes = [*self._changes, *changes][-CHANGES_KEPT_MAX:]
-        self._changed.set()
+        self._condition_changes = [*self._condition_changes, *changes][-CHANGES_KEPT_MAX:]
+        self._round_needed.set()
         for change in changes:
             self._log.info(
                 "node condition changed",

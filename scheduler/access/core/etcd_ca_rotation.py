@@ -54,7 +54,7 @@ def managers_not_ready_for_rotation(snapshot: Snapshot) -> tuple[str, ...]:
     older release started it, or if its restart from the last rotation is still pending.
     """
     known = {*etcd_ca_ids(snapshot.authority)} if snapshot.authority else set()
-    return _addresses(
+    return _sorted_addresses(
         scheduler
         for scheduler in snapshot.schedulers.values()
         if known.isdisjoint(scheduler.store_trusted)
@@ -68,12 +68,12 @@ def managers_on_old_ca(snapshot: Snapshot) -> tuple[str, ...]:
         return ()
     wanted = etcd_ca_ids(record)
     if len(wanted) > 1:
-        return _addresses(
+        return _sorted_addresses(
             scheduler
             for scheduler in snapshot.schedulers.values()
             if scheduler.store_signer != wanted[0]
         )
-    return _addresses(
+    return _sorted_addresses(
         scheduler
         for scheduler in snapshot.schedulers.values()
         if {*scheduler.store_trusted} - {*wanted}
@@ -93,5 +93,5 @@ def is_next_to_restart(snapshot: Snapshot, me: SchedulerId) -> bool:
     return is_outdated and all(scheduler.store_trusted == wanted for scheduler in earlier)
 
 
-def _addresses(records: Iterable[SchedulerRecord]) -> tuple[str, ...]:
+def _sorted_addresses(records: Iterable[SchedulerRecord]) -> tuple[str, ...]:
     return tuple(sorted(record.address for record in records))

@@ -140,7 +140,7 @@ RIGHTS_BY_ROLE: Final[Mapping[Role, frozenset[Right]]] = {
 _PROJECTLESS_RPCS: Final = frozenset({"LoadImage", "FetchImage", "InspectImages"})
 # Writes allowed to a task that has mounted Docker's socket. None issues a token or certificate,
 # which the task's node could keep after the task has gone.
-_TASK_RPCS: Final = frozenset(
+_RPCS_ALLOWED_TO_TASKS: Final = frozenset(
     {
         "ApplyProject",
         "ApplyLargeProject",
@@ -204,7 +204,7 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
     if user is None:
         raise PermissionDenied(f"the user {identity.name} was removed from the cluster")
     if caller.task is not None and needed is not Right.LOOK and method != "GetClusterInfo":
-        if method not in _TASK_RPCS:
+        if method not in _RPCS_ALLOWED_TO_TASKS:
             raise PermissionDenied("a task may not do this")
         if not user.name:
             raise PermissionDenied(
@@ -218,7 +218,7 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
             role.name.lower() for role, rights in RIGHTS_BY_ROLE.items() if needed in rights
         )
         raise PermissionDenied(
-            f"{user.name} is {_with_article(user.role)} and may not do this",
+            f"{user.name} is {_role_with_article(user.role)} and may not do this",
             hint=f"it takes one of these roles: {allowed_roles}",
         )
     if user.role is not Role.DEPLOYER or needed is not Right.DEPLOY:
@@ -237,6 +237,6 @@ def matches(project: str, patterns: Sequence[str]) -> bool:
     return any(fnmatch.fnmatchcase(project, pattern) for pattern in patterns)
 
 
-def _with_article(role: Role) -> str:
+def _role_with_article(role: Role) -> str:
     name = role.name.lower()
     return f"{'an' if name[0] in 'aeiou' else 'a'} {name}"

@@ -12,8 +12,8 @@ from dray.views import ChangeKind, SpecChange
 
 __all__ = ["service_changes"]
 
-_CHANGES_MAX: Final = 100  # differences reported per service
-_KINDS: Final = {
+_CHANGES_PER_SERVICE_MAX: Final = 100  # differences reported per service
+_CHANGE_KIND_BY_EFFECT: Final = {
     Effect.CREATED: ChangeKind.CREATED,
     Effect.REPLACED: ChangeKind.REPLACED,
     Effect.UPDATED: ChangeKind.UPDATED,
@@ -25,21 +25,24 @@ def service_changes(
 ) -> dict[str, tuple[ChangeKind, tuple[SpecChange, ...]]]:
     """Return what happens to each service of `after` that is new or different, and why, by name."""
     return {
-        diff.service: (_KINDS[diff.effect], _spec_changes(diff.changes, diff.effect))
+        diff.service: (
+            _CHANGE_KIND_BY_EFFECT[diff.effect],
+            _spec_changes(diff.changes, diff.effect),
+        )
         for diff in diff_projects(before, after).services
-        if diff.effect in _KINDS
+        if diff.effect in _CHANGE_KIND_BY_EFFECT
     }
 
 
 def _spec_changes(changes: Iterable[Change], effect: Effect) -> tuple[SpecChange, ...]:
     is_replaced = effect is Effect.REPLACED
     return tuple(
-        SpecChange(_relative_path(change.path), change.before, change.after, is_replaced)
-        for change in islice(changes, _CHANGES_MAX)
+        SpecChange(_path_within_service(change.path), change.before, change.after, is_replaced)
+        for change in islice(changes, _CHANGES_PER_SERVICE_MAX)
     )
 
 
-def _relative_path(path: str) -> str:
+def _path_within_service(path: str) -> str:
     """Return a path below its service: "services.web.image" is "image"."""
     section, _, rest = path.partition(".")
     return rest.partition(".")[2] if section == "services" else path

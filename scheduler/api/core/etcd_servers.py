@@ -18,8 +18,10 @@ from dray.views import EtcdStatus
 
 __all__ = ["etcd_disk_text", "etcd_statuses"]
 
-_FULL: Final = FaultKind.DISK_FULL
-_NO_LEADER: Final = "it has no leader: more than half of the servers must run and reach each other"
+_DISK_FULL_FAULT: Final = FaultKind.DISK_FULL
+_NO_LEADER_MESSAGE: Final = (
+    "it has no leader: more than half of the servers must run and reach each other"
+)
 
 
 def etcd_disk_text(where: str, *, is_own: bool) -> str:
@@ -47,7 +49,7 @@ def etcd_statuses(
         is_own: Whether etcd is managed by dray.
     """
     return tuple(
-        _status(
+        _member_status(
             member,
             _disk_problem(member, state, here, full_here, is_own=is_own),
             _backup_problem(member, state, here),
@@ -58,7 +60,7 @@ def etcd_statuses(
     )
 
 
-def _status(
+def _member_status(
     member: StoreMember, disk_problem: str, backup_problem: str, revision: int, *, is_own: bool
 ) -> EtcdStatus:
     problems = [disk_problem] if disk_problem else []
@@ -68,8 +70,8 @@ def _status(
             unit, directory = ("dray-etcd", OWN_FOLDER) if is_own else ("etcd", ETCD_FOLDER)
             problems.append(f"`journalctl -u {unit}` and `df {directory}` there tell more")
     if member.lacks_leader:
-        problems.append(_NO_LEADER)
-    problems += [_alarm_text(alarm, revision) for alarm in member.alarms]
+        problems.append(_NO_LEADER_MESSAGE)
+    problems += [_describe_alarm(alarm, revision) for alarm in member.alarms]
     if backup_problem:
         problems.append(f"the last daily backup failed: {backup_problem}")
     return EtcdStatus(
@@ -84,7 +86,7 @@ def _status(
     )
 
 
-def _alarm_text(alarm: str, revision: int) -> str:
+def _describe_alarm(alarm: str, revision: int) -> str:
     """Describe an etcd alarm, with the commands that resolve it.
 
     dray does not disarm NOSPACE itself. That needs a defragmentation first, which pauses each
@@ -101,26 +103,28 @@ def _alarm_text(alarm: str, revision: int) -> str:
 
 
 def _disk_problem(
-    member: StoreMember, state: State, here: str, full_here: str, *, is_own: bool
+    member: StoreMember, state: State, own_host: str, full_disk_host: str, *, is_own: bool
 ) -> str:
     """Return a message if a server's disk is full, as its host reports; else ""."""
     host = _host_of(member.address)
-    is_here = is_loopback(host) or host == here
-    name, node = _node_at(host, state)
+    is_here = is_loopback(host) or host == own_host
+    name, node = _find_node_by_host(host, state)
     if node is None and is_here:
-        name, node = _node_at(here, state)
+        name, node = _find_node_by_host(own_host, state)
     usage = node.usage if node else None
-    if (is_here and full_here) or (usage is not None and usage.etcd_disk_full):
-        where = name or (full_here if is_here else "") or host
+    if (is_here and full_disk_host) or (usage is not None and usage.etcd_disk_full):
+        where = name or (full_disk_host if is_here else "") or host
         return etcd_disk_text(where, is_own=is_own)
-    faults = [fault.message for fault in node.faults if fault.kind is _FULL] if node else []
+    faults = (
+        [fault.message for fault in node.faults if fault.kind is _DISK_FULL_FAULT] if node else []
+    )
     return f"disk full on {name}: {faults[0]}" if faults and not member.healthy else ""
 
 
-def _backup_problem(member: StoreMember, state: State, here: str) -> str:
+def _backup_problem(member: StoreMember, state: State, own_host: str) -> str:
     """Return the last backup error of the scheduler on a server's host; empty: none."""
     host = _host_of(member.address)
-    host = here if is_loopback(host) else host
+    host = own_host if is_loopback(host) else host
     problems = (
         scheduler.backup_problem
         for scheduler in state.snapshot.schedulers.values()
@@ -133,7 +137,7 @@ def _host_of(address: str) -> str:
     return address.rpartition(":")[0].strip("[]")
 
 
-def _node_at(host: str, state: State) -> tuple[str, NodeObservation | None]:
+def _find_node_by_host(host: str, state: State) -> tuple[str, NodeObservation | None]:
     """Return the name and report of the node at an address or host name.
 
     Nodes that are not ready are skipped, because their reports are stale.

@@ -31,7 +31,7 @@ __all__ = [
 
 EVENTS_PER_SLOT: Final = 20  # adding an event rewrites its slot, about 5 kB
 EVENT_DRAFTS_MAX: Final = 1_000  # per round; the rest are only counted
-_TEXT_LENGTH_MAX: Final = 1_000  # characters of a message
+_MESSAGE_CHARS_MAX: Final = 1_000  # characters of a message
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,7 @@ def event_puts(
     now_unix_s: float,
     events_max: int,
 ) -> tuple[Put, ...]:
-    """Return the writes that add events to the ring; the oldest ones make room.
+    """Return the writes that add events to the ring, overwriting the oldest.
 
     Args:
         events: The ring, by slot, as `Snapshot.events`.
@@ -65,7 +65,7 @@ def event_puts(
     slots = max(2, events_max // EVENTS_PER_SLOT)
     first = 1 + max((event.sequence for batch in events.values() for event in batch), default=0)
     added = [
-        _event(first + offset, draft, now_unix_s)
+        _event_from_draft(first + offset, draft, now_unix_s)
         for offset, draft in enumerate(_limit_drafts(drafts))
     ]
     puts = []
@@ -191,14 +191,14 @@ def _batch_number(sequence: int) -> int:
     return (sequence - 1) // EVENTS_PER_SLOT
 
 
-def _event(sequence: int, draft: EventDraft, now_unix_s: float) -> Event:
+def _event_from_draft(sequence: int, draft: EventDraft, now_unix_s: float) -> Event:
     return Event(
         sequence,
         now_unix_s,
         draft.kind,
         draft.level,
         draft.subject,
-        draft.message[:_TEXT_LENGTH_MAX],
+        draft.message[:_MESSAGE_CHARS_MAX],
         draft.reason,
         draft.fields,
         draft.by,

@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 __all__ = ["Outcomes", "observed_outcome"]
 
 # A task that has restarted this often and has not stayed up that long is in a crash loop.
-_LOOP_RESTARTS: Final = 3
-_STABLE_S: Final = 60.0
-_ABANDONED: Final = frozenset(
+_CRASH_LOOP_RESTARTS: Final = 3
+_STABLE_UPTIME_S: Final = 60.0
+_ABANDONED_ROLLOUT_STATES: Final = frozenset(
     {RolloutState.PAUSED, RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK}
 )
 
@@ -48,18 +48,18 @@ class Outcomes:
     ) -> None:
         """Use `observe` where no verdict is stored; None: tasks are not known."""
         self._snapshot = snapshot
-        self._observe = observe
-        self._judged: dict[ServiceKey, ServiceRecord] = {}
+        self._outcome_from_tasks = observe
+        self._record_cache: dict[ServiceKey, ServiceRecord] = {}
 
     def judged(self, newest: ServiceRecord) -> ServiceRecord:
         """Return the newest revision of a service with its outcome so far."""
         key = ServiceKey(newest.project, newest.spec.name)
-        if key not in self._judged:
-            outcome = self._outcome(key, newest)
-            if outcome is RevisionOutcome.NEVER_SERVED and self._is_blocked(newest):
+        if key not in self._record_cache:
+            outcome = self._compute_outcome(key, newest)
+            if outcome is RevisionOutcome.NEVER_SERVED and self._has_failed_dependency(newest):
                 outcome = RevisionOutcome.FAILED
-            self._judged[key] = replace(newest, outcome=outcome)
-        return self._judged[key]
+            self._record_cache[key] = replace(newest, outcome=outcome)
+        return self._record_cache[key]
 
     def history(self, newest: ServiceRecord) -> list[ServiceRecord]:
         """Return the kept revisions of a service with their outcomes, newest first."""
@@ -72,38 +72,44 @@ class Outcomes:
         if rollout is None or record.outcome is not RevisionOutcome.UNKNOWN:
             return record
         is_passed = rollout.from_revision < record.revision < rollout.to_revision
-        if is_passed and not _is_equivalent(self._snapshot, rollout.from_revision, record):
+        if is_passed and not _is_equivalent_revision(self._snapshot, rollout.from_revision, record):
             return replace(record, outcome=RevisionOutcome.NEVER_SERVED)
         return record
 
-    def _outcome(self, key: ServiceKey, record: ServiceRecord) -> RevisionOutcome:
+    def _compute_outcome(self, key: ServiceKey, record: ServiceRecord) -> RevisionOutcome:
         snapshot = self._snapshot
         if record.spec.dray.schedule:  # only its runs have tasks
             return RevisionOutcome.UNKNOWN
-        if exit_codes := self._exit_codes(key):
+        if exit_codes := self._job_exit_codes(key):
             return RevisionOutcome.FAILED if any(exit_codes) else RevisionOutcome.SERVED
         rollout = snapshot.rollouts.get(key)
-        if rollout is not None and _is_equivalent(snapshot, rollout.to_revision, record):
-            if rollout.state in _ABANDONED:
+        if rollout is not None and _is_equivalent_revision(snapshot, rollout.to_revision, record):
+            if rollout.state in _ABANDONED_ROLLOUT_STATES:
                 return RevisionOutcome.FAILED
             if rollout.state is RolloutState.COMPLETED and not rollout.failed_slots:
                 return RevisionOutcome.SERVED
         previous = snapshot.service_revision(key, ServiceRevision(record.revision - 1))
         is_proven = previous is not None and previous.outcome is RevisionOutcome.SERVED
-        if is_proven and _is_equivalent(snapshot, ServiceRevision(record.revision - 1), record):
+        if is_proven and _is_equivalent_revision(
+            snapshot, ServiceRevision(record.revision - 1), record
+        ):
             return RevisionOutcome.SERVED
-        return RevisionOutcome.UNKNOWN if self._observe is None else self._observe(record)
+        return (
+            RevisionOutcome.UNKNOWN
+            if self._outcome_from_tasks is None
+            else self._outcome_from_tasks(record)
+        )
 
-    def _is_blocked(self, record: ServiceRecord) -> bool:
+    def _has_failed_dependency(self, record: ServiceRecord) -> bool:
         """Return whether a service that a revision depends on has failed, such as a migration."""
         services = self._snapshot.services
         keys = (
             ServiceKey(record.project, dependency.service) for dependency in record.spec.depends_on
         )
-        outcomes = (self._outcome(key, services[key]) for key in keys if key in services)
+        outcomes = (self._compute_outcome(key, services[key]) for key in keys if key in services)
         return RevisionOutcome.FAILED in outcomes
 
-    def _exit_codes(self, key: ServiceKey) -> list[int]:
+    def _job_exit_codes(self, key: ServiceKey) -> list[int]:
         """Return how the slots of a job's newest revision have ended; empty for other services."""
         record = self._snapshot.services.get(key)
         if record is None or record.spec.mode.kind not in JOB_KINDS:
@@ -111,7 +117,7 @@ class Outcomes:
         return [
             verdict.exit_code
             for verdict in self._job_verdicts.get(key, ())
-            if _is_equivalent(self._snapshot, verdict.service_revision, record)
+            if _is_equivalent_revision(self._snapshot, verdict.service_revision, record)
         ]
 
     @cached_property
@@ -129,7 +135,9 @@ def observed_outcome(state: State, record: ServiceRecord) -> RevisionOutcome:
     key = ServiceKey(record.project, record.spec.name)
     tasks = [held.task for held in state.index.of_service(key) if not held.task.stop]
     numbers = {task.service_revision for task in tasks}
-    current = {number for number in numbers if _is_equivalent(state.snapshot, number, record)}
+    current = {
+        number for number in numbers if _is_equivalent_revision(state.snapshot, number, record)
+    }
     if state.memory is None:  # only the leader has reports; assignments show what has not begun
         rollout = state.snapshot.rollouts.get(key)
         is_replacing = rollout is not None and (
@@ -142,9 +150,10 @@ def observed_outcome(state: State, record: ServiceRecord) -> RevisionOutcome:
         attempts.get(task.task_id) for task in tasks if task.service_revision in current
     ]
     reports = [report for report in attempts_of_revision if report is not None]
-    failing = [_is_failing(report, state.now_unix_s) for report in reports]
+    failing = [_is_attempt_failing(report, state.now_unix_s) for report in reports]
     is_up = any(
-        _is_up(attempt) and not fails for attempt, fails in zip(reports, failing, strict=True)
+        _is_attempt_up(attempt) and not fails
+        for attempt, fails in zip(reports, failing, strict=True)
     )
     if is_up and current == numbers:
         return RevisionOutcome.SERVED
@@ -156,7 +165,9 @@ def observed_outcome(state: State, record: ServiceRecord) -> RevisionOutcome:
     return RevisionOutcome.NEVER_SERVED
 
 
-def _is_equivalent(snapshot: Snapshot, revision: ServiceRevision, record: ServiceRecord) -> bool:
+def _is_equivalent_revision(
+    snapshot: Snapshot, revision: ServiceRevision, record: ServiceRecord
+) -> bool:
     """Return whether a revision is equivalent to `record`, so that both have the same tasks."""
     if revision == record.revision:
         return True
@@ -164,20 +175,20 @@ def _is_equivalent(snapshot: Snapshot, revision: ServiceRevision, record: Servic
     return other is not None and record.spec.keeps_tasks_of(other.spec)
 
 
-def _is_up(report: AttemptReport) -> bool:
+def _is_attempt_up(report: AttemptReport) -> bool:
     if report.state is AttemptState.RUNNING:
         return report.health in (Health.NONE, Health.HEALTHY)
     return report.is_asleep or report.state is AttemptState.COMPLETED
 
 
-def _is_failing(report: AttemptReport, now_unix_s: float) -> bool:
+def _is_attempt_failing(report: AttemptReport, now_unix_s: float) -> bool:
     if report.is_asleep:
         return False
     if report.state is AttemptState.PULLING and report.reason:
         return True
-    is_recent = now_unix_s - report.started_unix_s < _STABLE_S
+    is_recent = now_unix_s - report.started_unix_s < _STABLE_UPTIME_S
     return (
         report.state in (AttemptState.FAILED, AttemptState.REJECTED)
         or report.health is Health.UNHEALTHY
-        or (report.restarts >= _LOOP_RESTARTS and is_recent)
+        or (report.restarts >= _CRASH_LOOP_RESTARTS and is_recent)
     )

@@ -19,20 +19,22 @@ __all__ = ["NODES_MAX", "node_refusals"]
 
 NODES_MAX: Final = 100
 MIB: Final = 1024**2
-_BYTES: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
+_REASONS_MEASURED_IN_BYTES: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
 
 
 def node_refusals(view: ClusterView, group: TaskGroup) -> tuple[NodeRefusal, ...]:
     """Return all refusal reasons of each node, the node with the fewest first."""
-    room = PlacementState(view, [group])
-    ask = room.ask(group)
-    masks = condition_masks(room, group, ask)
+    placement_state = PlacementState(view, [group])
+    ask = placement_state.ask(group)
+    masks = condition_masks(placement_state, group, ask)
     refusals = []
     for row, node in enumerate(view.nodes):
         reasons = [reason for reason, mask in masks if not mask[row]]
         if reasons:
             texts = tuple(
-                dict.fromkeys(_describe_refusal(room, ask, row, reason) for reason in reasons)
+                dict.fromkeys(
+                    _describe_refusal(placement_state, ask, row, reason) for reason in reasons
+                )
             )
             refusals.append(NodeRefusal(node.name, texts))
     refusals.sort(key=lambda refusal: (len(refusal.reasons), refusal.node))
@@ -40,25 +42,25 @@ def node_refusals(view: ClusterView, group: TaskGroup) -> tuple[NodeRefusal, ...
 
 
 def _describe_refusal(
-    placement_state: PlacementState, ask: TaskRequest, row: int, reason: RefusalReason
+    placement_state: PlacementState, request: TaskRequest, row: int, reason: RefusalReason
 ) -> str:
     """Return why a node was refused: "memory: asks 2GiB, free 1.2GiB of 8GiB"."""
-    for column in ask.columns:
+    for column in request.columns:
         if (
             column == TASKS_COLUMN
             or column >= len(RESOURCES)
             or resource_reason(column) is not reason
         ):
             continue
-        asked = int(ask.amounts[column])
+        needed = int(request.amounts[column])
         free = max(int(placement_state.board.free[row, column]), 0)
         capacity = int(placement_state.view.capacity[row, column])
-        amounts = [_format_amount(amount, reason) for amount in (asked, free, capacity)]
+        amounts = [_format_amount(amount, reason) for amount in (needed, free, capacity)]
         return f"{reason.value}: needs {amounts[0]}, free {amounts[1]} of {amounts[2]}"
     return reason.value
 
 
 def _format_amount(value: int, reason: RefusalReason) -> str:
-    if reason in _BYTES:
+    if reason in _REASONS_MEASURED_IN_BYTES:
         return format_bytes(value // MIB * MIB if value >= MIB else value)
     return format_cpus(value) if reason is RefusalReason.CPU else str(value)

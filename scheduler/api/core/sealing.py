@@ -28,7 +28,7 @@ KEY_BYTES: Final = 32
 KEYS_MAX: Final = 8
 _NONCE_BYTES: Final = 12
 _KEY_ID_BYTES: Final = 4  # of the key's digest: identifies a key without revealing it
-_HINT: Final = "all schedulers need the same --secrets-key"
+_SAME_KEY_HINT: Final = "all schedulers need the same --secrets-key"
 
 
 def key_number(key: bytes) -> int:
@@ -101,10 +101,10 @@ class Sealer:
         ciphers = self._ciphers
         if not ciphers:
             raise FailedPrecondition(
-                f"{name} is encrypted, and this scheduler has no key", hint=_HINT
+                f"{name} is encrypted, and this scheduler has no key", hint=_SAME_KEY_HINT
             )
         if sealed_by not in ciphers:
-            raise FailedPrecondition(f"{name} is encrypted with another key", hint=_HINT)
+            raise FailedPrecondition(f"{name} is encrypted with another key", hint=_SAME_KEY_HINT)
         nonce, sealed = content[:_NONCE_BYTES], content[_NONCE_BYTES:]
         try:
             return ciphers[sealed_by].decrypt(nonce, sealed, bound_to)

@@ -68,12 +68,12 @@ __all__ = ["HEALTH_PENDING_REASON", "State", "ports_bytes"]
 PROBLEMS_MAX: Final = 10
 PORTS_MAX: Final = 51  # in a project summary: lists show 50, and that there are more
 NEVER: Final = float("inf")
-_PORT_BYTES: Final = 32  # of one in a reply, beside its texts
+_PORT_OVERHEAD_BYTES: Final = 32  # per port in a response, without its strings
 _MB: Final = 1_000_000  # as registries and `docker pull` count
 HEALTH_PENDING_REASON: Final = "its health check has not succeeded yet"
 _CONNECTED_CONDITIONS: Final = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
-# Why the leader judges a node so.
-_CONDITION_TEXTS: Final[Mapping[NodeCondition, str]] = {
+# The default reason for each condition.
+_CONDITION_REASONS: Final[Mapping[NodeCondition, str]] = {
     NodeCondition.READY: "",
     NodeCondition.ISOLATED: "it is connected to the leader, but no other node reaches it",
     NodeCondition.UNREACHABLE: "the leader no longer reaches it, but other nodes do",
@@ -109,10 +109,10 @@ class State:
         """Return the API's view of one task."""
         task = held.task
         node = self.snapshot.nodes.get(held.node_id)
-        report = self._report(held)
-        state, reason = self._slot_state(held, report)
+        report = self._attempt_report(held)
+        state, reason = self._state_and_reason(held, report)
         usage = self._usage(task.task_id) if with_usage else None
-        record = self._record(task)
+        record = self._service_record_of(task)
         return Task(
             task.slot,
             state,
@@ -123,34 +123,42 @@ class State:
             task.epoch,
             record.spec.task.container.image.reference if record else "",
             report,
-            self._with_warnings(held, report, state, reason),
+            self._reason_with_warnings(held, report, state, reason),
             task.stop,
             usage,
-            self._runs_revision(task),
+            self._newest_equivalent_revision(task),
             record.spec.ports if record else (),
             traffic_percent(self.snapshot, task.slot.service_key, task.service_revision),
             is_unheard=self.memory is not None and held.node_id in self.memory.unheard,
-            is_crash_looping=self._is_looping(held, report, state),
+            is_crash_looping=self._is_crash_looping(held, report, state),
         )
 
-    def _is_looping(
-        self, held: AssignedTask, report: AttemptReport | None, state: SlotState
+    def _is_crash_looping(
+        self, assigned: AssignedTask, report: AttemptReport | None, state: SlotState
     ) -> bool:
-        if report is None or not report.short_runs_s or held.task.stop:
+        if report is None or not report.short_runs_s or assigned.task.stop:
             return False
         return state is not SlotState.UNKNOWN and is_looping(report, self.now_unix_s)
 
-    def _with_warnings(
-        self, held: AssignedTask, report: AttemptReport | None, state: SlotState, reason: str
+    def _reason_with_warnings(
+        self, assigned: AssignedTask, report: AttemptReport | None, state: SlotState, reason: str
     ) -> str:
         """Return the reason of a task with its recent crashes, and what is wrong with its node."""
-        if self.memory is None or report is None or held.task.stop or state is SlotState.UNKNOWN:
+        if (
+            self.memory is None
+            or report is None
+            or assigned.task.stop
+            or state is SlotState.UNKNOWN
+        ):
             return reason
         if report.short_runs_s and (state is SlotState.RUNNING or not reason):
-            earlier = self.memory.earlier.get(held.task.task_id, ())
+            earlier = self.memory.earlier.get(assigned.task.task_id, ())
             reason = crash_warning(report, earlier, self.now_unix_s) or reason
-        record = self.snapshot.services.get(held.task.slot.service_key)
-        node, observation = self.snapshot.nodes.get(held.node_id), self._observation(held.node_id)
+        record = self.snapshot.services.get(assigned.task.slot.service_key)
+        node, observation = (
+            self.snapshot.nodes.get(assigned.node_id),
+            self._node_observation(assigned.node_id),
+        )
         if record is None or node is None or observation is None:
             return reason
         warning = node_warning(record.spec, node, observation)
@@ -165,26 +173,28 @@ class State:
         per_s = traffic.per_s(traffic.tasks.get(task_id, 0))
         return replace(usage, requests_millis=round(1000 * per_s)) if per_s else usage
 
-    def _runs_revision(self, task: TaskAssignment) -> int:
+    def _newest_equivalent_revision(self, task: TaskAssignment) -> int:
         """Return the newest revision that leaves a task as it is."""
         key, revision = task.slot.service_key, task.service_revision
         newest = self.snapshot.services.get(key)
         is_newest = (
-            newest is not None and newest.revision != revision and self._is_current(key, revision)
+            newest is not None
+            and newest.revision != revision
+            and self._is_up_to_date(key, revision)
         )
         return newest.revision if newest is not None and is_newest else revision
 
-    def _image(self, task: TaskAssignment) -> str:
-        record = self._record(task)
+    def _image_of(self, task: TaskAssignment) -> str:
+        record = self._service_record_of(task)
         return record.spec.task.container.image.reference if record else ""
 
-    def _record(self, task: TaskAssignment) -> ServiceRecord | None:
+    def _service_record_of(self, task: TaskAssignment) -> ServiceRecord | None:
         """Return the revision that a task runs, or the newest if that one is not kept."""
         key = task.slot.service_key
         record = self.snapshot.service_revision(key, task.service_revision)
         return record or self.snapshot.services.get(key)
 
-    def _is_current(self, key: ServiceKey, revision: int) -> bool:
+    def _is_up_to_date(self, key: ServiceKey, revision: int) -> bool:
         """Return whether tasks of a revision match the service's desired spec.
 
         A newer revision that changes only numbers or policies leaves them as they are.
@@ -206,11 +216,13 @@ class State:
         self, key: ServiceKey, *, with_ended: bool = False
     ) -> list[AssignedTask | SlotKey]:
         """Return the tasks of a service, and its slots that have none yet, by slot."""
-        held = self.index.of_service(key)
+        assigned_tasks = self.index.of_service(key)
         slots: list[AssignedTask | SlotKey] = [
-            assigned for assigned in held if with_ended or not self._no_longer_counts(assigned)
+            assigned
+            for assigned in assigned_tasks
+            if with_ended or not self._is_excluded_from_service(assigned)
         ]
-        live = {assigned.task.slot.slot for assigned in held if not assigned.task.stop}
+        live = {assigned.task.slot.slot for assigned in assigned_tasks if not assigned.task.stop}
         vacant = [number for number in self._desired_slots(key) if number not in live]
         if vacant:
             slots += [SlotKey(key.project, key.service, number) for number in vacant]
@@ -221,32 +233,32 @@ class State:
         """Return the API's view of one item of `slots_of`."""
         if isinstance(slot, AssignedTask):
             return self.task(slot, with_usage=with_usage)
-        return self._vacant_slot(slot)
+        return self._vacant_slot_view(slot)
 
     def ports_of(self, slot: AssignedTask | SlotKey) -> tuple[PublishedPort, ...]:
         """Return the ports that one of `slots_of` has in replies."""
         if isinstance(slot, AssignedTask):
-            record = self._record(slot.task)
+            record = self._service_record_of(slot.task)
             return record.spec.ports if record else ()
         return self.snapshot.services[slot.service_key].spec.ports
 
     def _count_slots(self, keys: Iterable[ServiceKey]) -> tuple[SlotStateCount, ...]:
-        return _counts(slot for key in keys for slot in self._slots_to_count(key))
+        return _count_by_state(slot for key in keys for slot in self._slot_summaries(key))
 
-    def _slots_to_count(self, key: ServiceKey) -> Iterator[_SlotSummary]:
+    def _slot_summaries(self, key: ServiceKey) -> Iterator[_SlotSummary]:
         """Yield what `tasks_of` would, without the cost of making its replies."""
         live = set()
-        for held in self.index.of_service(key):
-            if not held.task.stop:
-                live.add(held.task.slot.slot)
-            if not self._no_longer_counts(held):
-                report = self._report(held)
-                state = self._slot_state(held, report)[0]
-                yield state, self._is_looping(held, report, state), report
+        for assigned in self.index.of_service(key):
+            if not assigned.task.stop:
+                live.add(assigned.task.slot.slot)
+            if not self._is_excluded_from_service(assigned):
+                report = self._attempt_report(assigned)
+                state = self._state_and_reason(assigned, report)[0]
+                yield state, self._is_crash_looping(assigned, report, state), report
         for number in self._desired_slots(key):
             if number not in live:
                 yield (
-                    self._vacant_slot(SlotKey(key.project, key.service, number)).state,
+                    self._vacant_slot_view(SlotKey(key.project, key.service, number)).state,
                     False,
                     None,
                 )
@@ -267,7 +279,7 @@ class State:
         ended = (slot for slot in self.snapshot.job_verdicts if slot.service_key == key)
         return sorted(slot.slot for slot in ended if self._job_verdict(slot) is not None)
 
-    def _vacant_slot(self, slot: SlotKey) -> Task:
+    def _vacant_slot_view(self, slot: SlotKey) -> Task:
         """Return a slot without a task: it waits for one, or its job has ended."""
         record = self.snapshot.services[slot.service_key]
         state, reason = SlotState.PENDING, ""
@@ -293,7 +305,7 @@ class State:
         record = self.snapshot.services.get(key)
         if verdict is None or record is None or record.spec.mode.kind not in JOB_KINDS:
             return None
-        return verdict if self._is_current(key, verdict.service_revision) else None
+        return verdict if self._is_up_to_date(key, verdict.service_revision) else None
 
     def _pending_reason(self, slot: SlotKey) -> str:
         if self.memory is None:
@@ -313,48 +325,52 @@ class State:
             return "waits for the previous container to stop"
         return "waits for a node"
 
-    def _report(self, held: AssignedTask) -> AttemptReport | None:
-        return self.memory.observed.attempts.get(held.task.task_id) if self.memory else None
+    def _attempt_report(self, assigned: AssignedTask) -> AttemptReport | None:
+        return self.memory.observed.attempts.get(assigned.task.task_id) if self.memory else None
 
-    def _observation(self, node_id: NodeId) -> NodeObservation | None:
+    def _node_observation(self, node_id: NodeId) -> NodeObservation | None:
         return self.memory.observed.nodes.get(node_id) if self.memory else None
 
-    def _no_longer_counts(self, held: AssignedTask) -> bool:
+    def _is_excluded_from_service(self, assigned: AssignedTask) -> bool:
         """Return whether a task is still assigned, but no longer counts for its service.
 
         It was told to stop and has ended, or it belongs to a global service on a node that is down.
         """
-        observation = self._observation(held.node_id)
+        observation = self._node_observation(assigned.node_id)
         if observation is not None and observation.condition is NodeCondition.DOWN:
-            record = self.snapshot.services.get(held.task.slot.service_key)
+            record = self.snapshot.services.get(assigned.task.slot.service_key)
             if record is not None and record.spec.mode.kind in GLOBAL_KINDS:
                 return True
-        report = self._report(held)
-        return held.task.stop and report is not None and report.state in TERMINAL_ATTEMPT_STATES
+        report = self._attempt_report(assigned)
+        return assigned.task.stop and report is not None and report.state in TERMINAL_ATTEMPT_STATES
 
-    def _slot_state(
-        self, held: AssignedTask, report: AttemptReport | None
+    def _state_and_reason(
+        self, assigned: AssignedTask, report: AttemptReport | None
     ) -> tuple[SlotState, str]:
         """Return the state of a task, and the reason."""
         if self.memory is None:
             return SlotState.UNKNOWN, "no leader is connected to the nodes"
-        observation = self._observation(held.node_id)
+        observation = self._node_observation(assigned.node_id)
         if observation is None or observation.condition not in _CONNECTED_CONDITIONS:
-            return SlotState.UNKNOWN, self._condition_text(held.node_id, observation)
+            return SlotState.UNKNOWN, self._describe_node_condition(assigned.node_id, observation)
         if (observation.faults or observation.unread) and not _is_known_down(report):
-            node = self.snapshot.nodes.get(held.node_id)
-            if reason := why_outdated(node.name if node else held.node_id, observation):
-                return SlotState.STOPPING if held.task.stop else SlotState.UNKNOWN, reason
-        if held.task.stop:
+            node = self.snapshot.nodes.get(assigned.node_id)
+            if reason := why_outdated(node.name if node else assigned.node_id, observation):
+                return SlotState.STOPPING if assigned.task.stop else SlotState.UNKNOWN, reason
+        if assigned.task.stop:
             return SlotState.STOPPING, report.reason if report else ""
         if report is None:
             return SlotState.STARTING, "waits for its node to start it"
-        state = _state_of(report)
+        state = _slot_state_from_report(report)
         is_starting = state is SlotState.STARTING
-        pull = self._pull(held.node_id, self._image(held.task), report) if is_starting else None
-        return state, _pull_text(pull) if pull else report.reason
+        pull = (
+            self._pending_image_pull(assigned.node_id, self._image_of(assigned.task), report)
+            if is_starting
+            else None
+        )
+        return state, _describe_pull(pull) if pull else report.reason
 
-    def _pull(
+    def _pending_image_pull(
         self, node_id: NodeId | None, image: str, report: AttemptReport | None
     ) -> PullProgress | None:
         """Return the pull that a starting task waits for; None: its report tells more.
@@ -370,13 +386,13 @@ class State:
             (
                 progress
                 for progress in pulls
-                if image in (progress.reference, _without_digest(progress))
+                if image in (progress.reference, _reference_without_digest(progress))
             ),
             None,
         )
         return pull if pull and (pull.done_bytes or not report.reason) else None
 
-    def _condition_text(self, node_id: NodeId, observation: NodeObservation | None) -> str:
+    def _describe_node_condition(self, node_id: NodeId, observation: NodeObservation | None) -> str:
         record = self.snapshot.nodes.get(node_id)
         if record is None:
             return "its node was removed"
@@ -393,31 +409,31 @@ class State:
         """
         key = ServiceKey(record.project, record.spec.name)
         tasks = self.tasks_of(key)
-        rollout = self._rollout(key, tasks)
+        rollout = self._rollout_view(key, tasks)
         is_rolling = rollout is not None and rollout.state is RolloutState.RUNNING
         is_rolling &= self._desired_count(key, tasks) > 0  # without a slot it stands still
-        converged_unix_s = self._converged_unix_s(key, tasks)
+        converged_unix_s = self._converged_at_unix_s(key, tasks)
         is_watched = self.now_unix_s < converged_unix_s < NEVER
         unpublished, is_published = self._publish_failures(key)
         stuck = stuck_runs(self.snapshot, record, self.tasks_of, self.now_unix_s)
         blockers = drain_blockers(self.snapshot, self.memory, tasks)
         if is_rolling and not blockers:
-            blockers = self._unplaced_successors(tasks)
+            blockers = self._blocked_update_reasons(tasks)
         others = (*blockers, *unpublished, *stuck)
-        problems = (*self._lost_node_notes(key, tasks), *self._problems(tasks), *others)
+        problems = (*self._lost_node_notes(key, tasks), *self._problem_reasons(tasks), *others)
         return Service(
             record,
-            _counts((task.state, task.is_crash_looping, task.observed) for task in tasks),
+            _count_by_state((task.state, task.is_crash_looping, task.observed) for task in tasks),
             self._desired_count(key, tasks),
             # A rollout may be rolled back until the leader has completed it.
             converged_unix_s <= self.now_unix_s and not is_rolling and is_published,
             rollout,
             (*problems, *self._certificate_problems(record))[:PROBLEMS_MAX],
             converged_unix_s if is_watched else 0.0,
-            0 if is_rolling else self._count_failed(key, tasks),
+            0 if is_rolling else self._count_failed_slots(key, tasks),
         )
 
-    def _unplaced_successors(self, tasks: list[Task]) -> list[str]:
+    def _blocked_update_reasons(self, tasks: list[Task]) -> list[str]:
         """Return why running tasks cannot be replaced, once for each reason."""
         pending = self.memory.pending_reasons if self.memory else {}
         reasons = (pending.get(task.slot) for task in tasks if task.state is SlotState.RUNNING)
@@ -430,7 +446,7 @@ class State:
         is_waiting = is_about_node and any(task.state is SlotState.UNKNOWN for task in tasks)
         return (note,) if is_waiting else ()
 
-    def _problems(self, tasks: list[Task]) -> list[str]:
+    def _problem_reasons(self, tasks: list[Task]) -> list[str]:
         """Return the reasons of slots that are not in the desired state; pulls come last.
 
         If several nodes pull one image, only the pull with the most bytes remaining is reported.
@@ -439,19 +455,23 @@ class State:
         pulls: dict[str, PullProgress] = {}
         for task in tasks:
             is_starting = task.state is SlotState.STARTING
-            pull = self._pull(task.node_id, task.image, task.observed) if is_starting else None
+            pull = (
+                self._pending_image_pull(task.node_id, task.image, task.observed)
+                if is_starting
+                else None
+            )
             if pull is None:
                 others.append(task)
             else:
                 pulls[task.image] = max(pulls.get(task.image, pull), pull, key=_remaining_bytes)
-        return [*_problems(others), *map(_pull_text, pulls.values())]
+        return [*_problem_reasons(others), *map(_describe_pull, pulls.values())]
 
-    def _count_failed(self, key: ServiceKey, tasks: list[Task]) -> int:
+    def _count_failed_slots(self, key: ServiceKey, tasks: list[Task]) -> int:
         """Return how many slots have failed and will not be restarted."""
         record = self.snapshot.services.get(key)
         if record is None or record.spec.mode.kind not in JOB_KINDS:
-            given_up = (task for task in tasks if _is_given_up(task, record))
-            return sum(self._is_current(key, task.service_revision) for task in given_up)
+            failed = (task for task in tasks if _has_failed_permanently(task, record))
+            return sum(self._is_up_to_date(key, task.service_revision) for task in failed)
         slots = (SlotKey(key.project, key.service, number) for number in self._desired_slots(key))
         verdicts = map(self._job_verdict, slots)
         return sum(verdict is not None and verdict.exit_code != 0 for verdict in verdicts)
@@ -459,16 +479,18 @@ class State:
     def has_failed(self, key: ServiceKey) -> bool:
         """Return whether all tasks of a service have exited permanently, and one has failed."""
         reports = [
-            self._report(assigned)
+            self._attempt_report(assigned)
             for assigned in self.index.of_service(key)
             if not assigned.task.stop
         ]
-        ends = [
+        final_states = [
             report.state
             for report in reports
             if report and report.state in TERMINAL_ATTEMPT_STATES and not report.next_attempt_unix_s
         ]
-        return len(ends) == len(reports) and any(end is not AttemptState.COMPLETED for end in ends)
+        return len(final_states) == len(reports) and any(
+            end is not AttemptState.COMPLETED for end in final_states
+        )
 
     def _publish_failures(self, key: ServiceKey) -> tuple[list[str], bool]:
         """Return the nodes that could not publish a service's ports, and whether any node could."""
@@ -498,13 +520,13 @@ class State:
             if key and key.problem
         ]
 
-    def _rollout(self, key: ServiceKey, tasks: list[Task]) -> Rollout | None:
+    def _rollout_view(self, key: ServiceKey, tasks: list[Task]) -> Rollout | None:
         """Return the progress of a service's last rollout; None: there never was one."""
         verdict = self.snapshot.rollouts.get(key)
         if verdict is None:
             return None
         updated = sum(
-            _is_ready(task) and self._is_current(key, task.service_revision)
+            _is_ready(task) and self._is_up_to_date(key, task.service_revision)
             for task in tasks
             if task.task_id is not None
         )
@@ -530,7 +552,7 @@ class State:
             return record.spec.mode.replicas
         return len({task.slot for task in tasks if not task.is_stopping})
 
-    def _converged_unix_s(self, key: ServiceKey, tasks: list[Task]) -> float:
+    def _converged_at_unix_s(self, key: ServiceKey, tasks: list[Task]) -> float:
         """Return since when every slot is in the desired state, with no surplus task left.
 
         In the future: tasks must only run until then. `NEVER`: more than that is missing.
@@ -547,7 +569,7 @@ class State:
         if record.spec.mode.kind in JOB_KINDS:
             is_done = all(
                 task.state is SlotState.COMPLETED
-                and (task.task_id is None or self._is_current(key, task.service_revision))
+                and (task.task_id is None or self._is_up_to_date(key, task.service_revision))
                 for task in tasks
             )
             return 0.0 if is_done else NEVER
@@ -557,10 +579,10 @@ class State:
         for task in tasks:
             if task.task_id is None or not _is_in_desired_state(task, record):
                 return NEVER
-            if not self._is_current(key, task.service_revision):
+            if not self._is_up_to_date(key, task.service_revision):
                 return NEVER
         monitor_s = record.spec.update.monitor_s
-        stable_times = [self._stable_unix_s(task, monitor_s) for task in tasks]
+        stable_times = [self._stable_at_unix_s(task, monitor_s) for task in tasks]
         rollout = self.snapshot.rollouts.get(key)
         if rollout is not None and rollout.state is RolloutState.RUNNING and rollout.batches:
             settled = [batch.settled_unix_s for batch in rollout.batches]
@@ -575,7 +597,7 @@ class State:
             return True
         return f"{key.project}/{key.service}" in self.memory.notes
 
-    def _stable_unix_s(self, task: Task, monitor_s: float) -> float:
+    def _stable_at_unix_s(self, task: Task, monitor_s: float) -> float:
         """Return from when on a task counts as stable.
 
         A task with a health check is stable once that has succeeded, any other one after
@@ -624,10 +646,12 @@ class State:
     def node(self, record: NodeRecord) -> Node:
         """Return the API's view of one node."""
         node_id = record.node_id
-        observation = self._observation(node_id)
+        observation = self._node_observation(node_id)
         assignment = self.snapshot.assignments.get(node_id)
         reasons: Mapping[NodeId, str] = self.memory.condition_reasons if self.memory else {}
-        default = _CONDITION_TEXTS[observation.condition if observation else NodeCondition.UNKNOWN]
+        default = _CONDITION_REASONS[
+            observation.condition if observation else NodeCondition.UNKNOWN
+        ]
         unknown = default if self.memory else "no leader is connected to it"
         return Node(
             record,
@@ -637,18 +661,18 @@ class State:
             observation.faults if observation else (),
             observation.info if observation else None,
             observation.usage if observation else None,
-            self._reserved(node_id),
+            self._reserved_resources(node_id),
             len(assignment.tasks) if assignment else 0,
             self.snapshot.mod_revisions.get(node_key(node_id), StoreRevision(0)),
         )
 
-    def _reserved(self, node_id: NodeId) -> NodeCapacity:
+    def _reserved_resources(self, node_id: NodeId) -> NodeCapacity:
         """Return the resources that the tasks of a node reserve."""
         assignment = self.snapshot.assignments.get(node_id)
         cpu_millis = memory_bytes = disk_bytes = pids = 0
         tasks = assignment.tasks if assignment else ()
         for task in tasks:
-            record = self._record(task)
+            record = self._service_record_of(task)
             if record is not None:
                 reserved = record.spec.task.reservations
                 cpu_millis += reserved.cpu_millis
@@ -661,7 +685,7 @@ class State:
         """Return the number of nodes in each condition that occurs."""
         counts: Counter[NodeCondition] = Counter()
         for node_id in self.snapshot.nodes:
-            observation = self._observation(node_id)
+            observation = self._node_observation(node_id)
             counts[observation.condition if observation else NodeCondition.UNKNOWN] += 1
         return tuple(
             ConditionCount(condition, counts[condition])
@@ -672,7 +696,7 @@ class State:
     def ready_nodes(self) -> Iterator[NodeRecord]:
         """Yield the nodes that are ready, by name."""
         for record in sorted(self.snapshot.nodes.values(), key=lambda node: node.name):
-            observation = self._observation(record.node_id)
+            observation = self._node_observation(record.node_id)
             if observation is not None and observation.condition is NodeCondition.READY:
                 yield record
 
@@ -680,14 +704,14 @@ class State:
 def ports_bytes(ports: Iterable[PublishedPort]) -> int:
     """Return about how many bytes ports take in a reply, without encoding them."""
     texts = ((port.host_ip, port.name, port.app_protocol) for port in ports)
-    return sum(_PORT_BYTES + sum(map(len, fields)) for fields in texts)
+    return sum(_PORT_OVERHEAD_BYTES + sum(map(len, fields)) for fields in texts)
 
 
 def _slot_number(slot: AssignedTask | SlotKey) -> int:
     return slot.task.slot.slot if isinstance(slot, AssignedTask) else slot.slot
 
 
-def _state_of(report: AttemptReport) -> SlotState:
+def _slot_state_from_report(report: AttemptReport) -> SlotState:
     """Return the state of a slot by the newest attempt of its task."""
     match report.state:
         case AttemptState.RUNNING if report.reason == REBOOTED_REASON:
@@ -702,7 +726,7 @@ def _state_of(report: AttemptReport) -> SlotState:
         case AttemptState.STOPPING | AttemptState.STOPPED:
             return SlotState.STOPPING
         case AttemptState.PENDING if report.next_attempt_unix_s:
-            return SlotState.FAILED  # it ended, and waits out its back-off
+            return SlotState.FAILED  # it exited, and waits for its restart backoff
         case _:
             return SlotState.STARTING
 
@@ -720,14 +744,14 @@ def _is_ready(task: Task) -> bool:
     return task.state is SlotState.RUNNING and health is not Health.STARTING
 
 
-def _is_given_up(task: Task, record: ServiceRecord | None) -> bool:
+def _has_failed_permanently(task: Task, record: ServiceRecord | None) -> bool:
     """Return whether a task has failed and will not be restarted, nor replaced by `record`'s."""
     report = task.observed
     if report is None or report.next_attempt_unix_s or task.state is not SlotState.FAILED:
         return False
     if record is None or task.service_revision == record.revision:
         return True
-    # It ended by an earlier restart rule.
+    # It exited under an earlier restart policy.
     has_exited = report.state is AttemptState.FAILED
     return not (has_exited and record.spec.task.restart.always_restarts(is_success=False))
 
@@ -740,7 +764,7 @@ def _is_in_desired_state(task: Task, record: ServiceRecord) -> bool:
     return _is_ready(task) or (may_end and task.state is SlotState.COMPLETED)
 
 
-def _problems(tasks: list[Task]) -> tuple[str, ...]:
+def _problem_reasons(tasks: list[Task]) -> tuple[str, ...]:
     """Return the reasons of slots that are not in the desired state, most frequent first."""
     fine = (SlotState.COMPLETED, SlotState.STOPPING)
     troubled = (task for task in tasks if task.state not in fine or task.is_crash_looping)
@@ -755,24 +779,24 @@ def _remaining_bytes(pull: PullProgress) -> float:
     return pull.total_bytes - pull.done_bytes if pull.total_bytes else math.inf
 
 
-def _without_digest(pull: PullProgress) -> str:
+def _reference_without_digest(pull: PullProgress) -> str:
     """Return the image of a pull without the digest that it is pinned to."""
     return pull.reference.partition("@")[0]
 
 
-def _pull_text(pull: PullProgress) -> str:
+def _describe_pull(pull: PullProgress) -> str:
     """Return the progress of a pull: "pulling nginx:1.29: 120 of 480 MB"."""
     done, total = (round(size / _MB) for size in (pull.done_bytes, pull.total_bytes))
     if total:
-        return f"pulling {_without_digest(pull)}: {done} of {total} MB"
+        return f"pulling {_reference_without_digest(pull)}: {done} of {total} MB"
     return (
-        f"pulling {_without_digest(pull)}: {done} MB"
+        f"pulling {_reference_without_digest(pull)}: {done} MB"
         if done
-        else f"pulling {_without_digest(pull)}"
+        else f"pulling {_reference_without_digest(pull)}"
     )
 
 
-def _counts(slots: Iterable[_SlotSummary]) -> tuple[SlotStateCount, ...]:
+def _count_by_state(slots: Iterable[_SlotSummary]) -> tuple[SlotStateCount, ...]:
     counts: Counter[SlotState] = Counter()
     looping: Counter[SlotState] = Counter()
     restarts: Counter[SlotState] = Counter()

@@ -12,7 +12,7 @@ from dray.views import SlotState, Task
 __all__ = ["task_history"]
 
 ATTEMPTS_MAX: Final = 4  # earlier containers of one task
-_STATES: Final = {
+_SLOT_STATE_BY_ATTEMPT_STATE: Final = {
     AttemptState.COMPLETED: SlotState.COMPLETED,
     AttemptState.FAILED: SlotState.FAILED,
     AttemptState.REJECTED: SlotState.FAILED,
@@ -37,7 +37,7 @@ def task_history(state: State, key: ServiceKey) -> list[Task]:
 def _earlier_container(task: Task, report: AttemptReport) -> Task:
     return replace(
         task,
-        state=_STATES.get(report.state, SlotState.STOPPING),
+        state=_SLOT_STATE_BY_ATTEMPT_STATE.get(report.state, SlotState.STOPPING),
         observed=report,
         reason=report.reason,
         ports=(),

@@ -18,7 +18,9 @@ from dray.scheduler.planning.reconcile import NodeObservation
 
 __all__ = ["crash_warning", "node_warning", "why_outdated"]
 
-_EXITS_WITH_0 = 'it ends by itself and is restarted; if its work is done then, write restart: "no"'
+_CLEAN_EXIT_LOOP_WARNING = (
+    'it ends by itself and is restarted; if its work is done then, write restart: "no"'
+)
 
 
 def why_outdated(name: str, observation: NodeObservation) -> str:
@@ -54,6 +56,6 @@ def crash_warning(
     ended = (attempt for attempt in (report, *earlier) if attempt.state >= AttemptState.STOPPING)
     last = next(ended, None)
     if last is not None and last.state is AttemptState.COMPLETED:
-        return _EXITS_WITH_0
+        return _CLEAN_EXIT_LOOP_WARNING
     head = "it keeps crashing" if is_loop else "it was restarted a moment ago"
     return f"{head}: {last.reason}" if last is not None and last.reason else head

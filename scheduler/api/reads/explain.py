@@ -41,7 +41,7 @@ class Explanations:
     def __init__(
         self, environment: ApiEnvironment, states: StateProvider, previews: Previews
     ) -> None:
-        """Answer from `states`, and from plans of `previews`."""
+        """Store the dependencies; `previews` computes the plans."""
         self._previews = previews
         self._environment = environment
         self._states = states
@@ -84,12 +84,12 @@ class Explanations:
     ) -> RestartExplanation:
         """Return the attempts and log tail of a task that keeps restarting."""
         assert task.task_id is not None
-        lines = await self._log_tail(task, lines_max) if lines_max else ()
+        lines = await self._read_log_tail(task, lines_max) if lines_max else ()
         earlier = state.memory.earlier.get(task.task_id, ()) if state.memory else ()
         attempts = (*((task.observed,) if task.observed else ()), *earlier)[:ATTEMPTS_MAX]
         return RestartExplanation(task.slot, task.task_id, task.node_name, attempts, lines)
 
-    async def _log_tail(self, task: Task, lines_max: int) -> tuple[LogLine, ...]:
+    async def _read_log_tail(self, task: Task, lines_max: int) -> tuple[LogLine, ...]:
         """Return a task's log tail, as far as its node sends it in time."""
         assert task.node_id is not None
         query = LogQuery(task.slot.project, (task.slot.service,), (task.slot.slot,), tail=lines_max)

@@ -77,12 +77,12 @@ class ReadHandlers:
     """One scheduler's handlers of the read-only RPCs."""
 
     def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
-        """Answer from `states`."""
+        """Store the dependencies."""
         self._environment = environment
         self._states = states
-        self._pages = Paginator(environment.scheduler_id, states, environment.clock)
-        self._counting = asyncio.Lock()
-        self._counts: tuple[float, bool, tuple[SlotStateCount, ...]] | None = None
+        self._paginator = Paginator(environment.scheduler_id, states, environment.clock)
+        self._slot_count_lock = asyncio.Lock()
+        self._cached_slot_counts: tuple[float, bool, tuple[SlotStateCount, ...]] | None = None
 
     # --- the cluster ---
 
@@ -113,34 +113,34 @@ class ReadHandlers:
         memory = state.memory
         reply = GetStatusResponse(
             leader=_leader_status(leader),
-            schedulers=_schedulers(state, leader),
+            schedulers=_scheduler_statuses(state, leader),
             etcd=servers[:STATUS_LISTED_MAX],
             nodes=state.condition_counts(),
             slots=await self._slot_counts(state),
             last_round=memory.last_round if memory else None,
             orphans=sum(map(len, memory.orphans.values())) if memory else 0,
-            problems=_problems(state),
+            problems=_cluster_problems(state),
         )
         return HandlerResult(reply, state)
 
     def _own_host(self, state: State) -> str:
         """Return the host that this scheduler is reached at; empty: it is not in the store."""
         record = state.snapshot.schedulers.get(self._environment.scheduler_id)
-        address = _address(record.address) if record else None
+        address = _parse_optional_address(record.address) if record else None
         return address.host if address else ""
 
     async def _slot_counts(self, state: State) -> tuple[SlotStateCount, ...]:
         """Return the number of slots in each state; of a large cluster, from a few seconds ago."""
         if state.index.task_count <= UNCACHED_COUNT_TASKS_MAX:
             return state.slot_counts()
-        async with self._counting:
-            clock, cached = self._environment.clock, self._counts
+        async with self._slot_count_lock:
+            clock, cached = self._environment.clock, self._cached_slot_counts
             is_observed = state.memory is not None
             is_new = cached is not None and clock.monotonic_s() - cached[0] <= COUNT_CACHE_TTL_S
             if cached is not None and is_new and cached[1] is is_observed:
                 return cached[2]
             counts = await self._states.beside(state, State.slot_counts)
-            self._counts = (clock.monotonic_s(), is_observed, counts)
+            self._cached_slot_counts = (clock.monotonic_s(), is_observed, counts)
             return counts
 
     # --- projects and services ---
@@ -256,16 +256,16 @@ class ReadHandlers:
             raise InvalidRequest("task_id must have 16 bytes", context={"field": "task_id"})
         state = self._states.current()
         task_id = TaskId(id_text(request.task_id))
-        held = state.index.task(task_id)
-        if held is None:
+        assigned = state.index.task(task_id)
+        if assigned is None:
             raise NotFound(f"there is no task {task_id}", hint="see `dray ps`")
-        return HandlerResult(GetTaskResponse(task=state.task(held, with_usage=True)), state)
+        return HandlerResult(GetTaskResponse(task=state.task(assigned, with_usage=True)), state)
 
     async def list_tasks(self, request: cluster_pb2.ListTasksRequest) -> HandlerResult:
         """Return tasks by slot."""
         page = self.page(
             request,
-            lambda state: _tasks(state, request),
+            lambda state: _matching_tasks(state, request),
             lambda state, item: 0 if isinstance(item, Task) else ports_bytes(state.ports_of(item)),
         )
         usage = request.with_usage
@@ -310,7 +310,7 @@ class ReadHandlers:
 
     async def list_events(self, request: cluster_pb2.ListEventsRequest) -> HandlerResult:
         """Return events, newest first."""
-        page = self.page(request, lambda state: list(_events(state, request)))
+        page = self.page(request, lambda state: list(_matching_events(state, request)))
         return HandlerResult(
             ListEventsResponse(events=page.items, next_page_token=page.next_token), page.state
         )
@@ -322,10 +322,12 @@ class ReadHandlers:
         size_of: Callable[[State, Any], int] | None = None,
     ) -> Page[Any]:
         """Return the page of a list that a request asks for."""
-        return self._pages.page(request.page.items_max, request.page.page_token, items_of, size_of)
+        return self._paginator.page(
+            request.page.items_max, request.page.page_token, items_of, size_of
+        )
 
 
-def _problems(state: State) -> tuple[str, ...]:
+def _cluster_problems(state: State) -> tuple[str, ...]:
     """Return the records, projects and nodes that are skipped because of errors."""
     damaged = (describe_damage(state.snapshot, key) for key in sorted(state.snapshot.damaged))
     others = state.memory.problems if state.memory else ()
@@ -340,11 +342,11 @@ def _leader_status(leader: LeaderInfo | None) -> LeaderStatus | None:
     )
 
 
-def _schedulers(state: State, leader: LeaderInfo | None) -> tuple[SchedulerStatus, ...]:
+def _scheduler_statuses(state: State, leader: LeaderInfo | None) -> tuple[SchedulerStatus, ...]:
     statuses = [
         SchedulerStatus(
             record.scheduler_id,
-            _address(record.address),
+            _parse_optional_address(record.address),
             record.version,
             leader is not None and leader.scheduler_id == record.scheduler_id,
         )
@@ -358,11 +360,11 @@ def _schedulers(state: State, leader: LeaderInfo | None) -> tuple[SchedulerStatu
     return tuple(statuses[:STATUS_LISTED_MAX])
 
 
-def _address(text: str) -> HostPort | None:
+def _parse_optional_address(text: str) -> HostPort | None:
     return parse_host_port(text) if text else None
 
 
-def _tasks(
+def _matching_tasks(
     state: State, request: cluster_pb2.ListTasksRequest
 ) -> Iterator[AssignedTask | SlotKey | Task]:
     """Yield tasks, slots without one and history, one by one: a page takes as many as it needs."""
@@ -392,7 +394,7 @@ def _slot_of(item: AssignedTask | SlotKey | Task) -> SlotKey:
     return item.slot if isinstance(item, Task) else item.task.slot
 
 
-def _events(state: State, request: cluster_pb2.ListEventsRequest) -> Iterator[Event]:
+def _matching_events(state: State, request: cluster_pb2.ListEventsRequest) -> Iterator[Event]:
     try:
         kinds = {EventKind(number) for number in request.kinds if number}
         level_min = EventLevel(request.level_min or EventLevel.INFO.value)

@@ -18,7 +18,7 @@ class IngressCalls:
     """One scheduler's handler of `GetIngress`."""
 
     def __init__(self, states: StateProvider) -> None:
-        """Answer from `states`."""
+        """Store the dependencies."""
         self._states = states
 
     async def get(self, _: cluster_pb2.GetIngressRequest) -> HandlerResult:

@@ -22,8 +22,8 @@ from dray.views import Job, ListJobsResponse, Run, SlotState, Task
 __all__ = ["job_of", "list_jobs"]
 
 NODES_MAX: Final = 100
-_RUN_BYTES: Final = 200  # of a run in a reply, without its reason and its nodes; about
-_NAME_BYTES: Final = 65  # of a node, at most
+_RUN_OVERHEAD_BYTES: Final = 200  # of a run in a reply, without its reason and its nodes; about
+_NODE_NAME_BYTES_MAX: Final = 65  # of a node, at most
 _FINISHED_STATES: Final = frozenset({SlotState.COMPLETED, SlotState.FAILED})
 
 
@@ -34,13 +34,15 @@ async def list_jobs(reads: ReadHandlers, request: cluster_pb2.ListJobsRequest) -
     def keys(state: State) -> list[ServiceKey]:
         for (key, _), verdict in state.snapshot.run_verdicts.items():
             names = min(len(verdict.node_ids), NODES_MAX)
-            sizes[key] += _RUN_BYTES + len(verdict.reason.encode()) + names * _NAME_BYTES
-        return _keys(state, request)
+            sizes[key] += (
+                _RUN_OVERHEAD_BYTES + len(verdict.reason.encode()) + names * _NODE_NAME_BYTES_MAX
+            )
+        return _requested_job_keys(state, request)
 
-    page = reads.page(request, keys, lambda _, key: _RUN_BYTES + sizes[key])
+    page = reads.page(request, keys, lambda _, key: _RUN_OVERHEAD_BYTES + sizes[key])
 
     def jobs_of(state: State) -> tuple[Job, ...]:
-        runs = _Runs(state)
+        runs = _JobRunIndex(state)
         return tuple(runs.job(key) for key in page.items)
 
     jobs = await asyncio.to_thread(jobs_of, page.state)  # time zones are read from files
@@ -49,12 +51,12 @@ async def list_jobs(reads: ReadHandlers, request: cluster_pb2.ListJobsRequest) -
 
 def job_of(state: State, key: ServiceKey) -> Job | None:
     """Return a job with its runs; None for a service that is no job and has none. Reads files."""
-    job = _Runs(state).job(key)
+    job = _JobRunIndex(state).job(key)
     is_job = state.snapshot.services[key].spec.mode.kind in JOB_KINDS
     return job if is_job or job.runs else None
 
 
-def _keys(state: State, request: cluster_pb2.ListJobsRequest) -> list[ServiceKey]:
+def _requested_job_keys(state: State, request: cluster_pb2.ListJobsRequest) -> list[ServiceKey]:
     """Return the requested jobs, and services that have had a one-off run."""
     if request.project:
         find_project(state.snapshot, request.project)
@@ -76,20 +78,20 @@ def _keys(state: State, request: cluster_pb2.ListJobsRequest) -> list[ServiceKey
     )
 
 
-class _Runs:
+class _JobRunIndex:
     """The runs of all jobs of one state."""
 
     def __init__(self, state: State) -> None:
         self._state = state
         snapshot = state.snapshot
-        self._finished: dict[ServiceKey, list[RunVerdict]] = {}
+        self._finished_runs: dict[ServiceKey, list[RunVerdict]] = {}
         for (key, _), verdict in snapshot.run_verdicts.items():
-            self._finished.setdefault(key, []).append(verdict)
-        self._in_progress: dict[ServiceKey, list[ServiceRecord]] = {}
+            self._finished_runs.setdefault(key, []).append(verdict)
+        self._active_runs: dict[ServiceKey, list[ServiceRecord]] = {}
         for key, record in snapshot.services.items():
             if (run := record.spec.dray.run) is not None:
                 job = ServiceKey(key.project, run.job)
-                self._in_progress.setdefault(job, []).append(record)
+                self._active_runs.setdefault(job, []).append(record)
         self._slot_results: dict[ServiceKey, list[JobVerdict]] = {}
         for slot, end in snapshot.job_verdicts.items():
             self._slot_results.setdefault(slot.service_key, []).append(end)
@@ -98,27 +100,31 @@ class _Runs:
         """Return the API's view of a job."""
         record = self._state.snapshot.services[key]
         dray, cron = record.spec.dray, self._state.snapshot.cron_verdicts.get(key)
-        runs = [*map(self._from_service, self._in_progress.get(key, ()))]
-        runs += map(self._from_verdict, self._finished.get(key, ()))
+        runs = [*map(self._run_from_service, self._active_runs.get(key, ()))]
+        runs += map(self._run_from_verdict, self._finished_runs.get(key, ()))
         runs.sort(key=lambda run: run.number, reverse=True)  # a wrong clock may have dated some
-        if record.spec.mode.kind in JOB_KINDS and not dray.schedule and not _is_off(record):
-            initial = self._from_service(record)  # it has no number
+        if (
+            record.spec.mode.kind in JOB_KINDS
+            and not dray.schedule
+            and not _has_zero_replicas(record)
+        ):
+            initial = self._run_from_service(record)  # it has no number
             runs.insert(sum(run.created_unix_s >= initial.created_unix_s for run in runs), initial)
         return Job(
             key.project,
             key.service,
             dray.schedule,
             dray.schedule_timezone,
-            self._next_unix_s(record),
+            self._next_run_unix_s(record),
             cron.waits_unix_s if cron else 0.0,
             cron.skipped_unix_s if cron else 0.0,
             cron.skipped_reason if cron else "",
             tuple(runs),
         )
 
-    def _next_unix_s(self, record: ServiceRecord) -> float:
+    def _next_run_unix_s(self, record: ServiceRecord) -> float:
         dray = record.spec.dray
-        if dray.schedule in ("", ONLY_BY_HAND) or _is_off(record):
+        if dray.schedule in ("", ONLY_BY_HAND) or _has_zero_replicas(record):
             return 0.0
         try:
             schedule = Schedule.of(dray.schedule, dray.schedule_timezone)
@@ -126,7 +132,7 @@ class _Runs:
             return 0.0
         return schedule.after(self._state.now_unix_s) or 0.0
 
-    def _from_verdict(self, verdict: RunVerdict) -> Run:
+    def _run_from_verdict(self, verdict: RunVerdict) -> Run:
         return Run(
             verdict.run.number,
             verdict.run.due_unix_s,
@@ -135,35 +141,37 @@ class _Runs:
             verdict.ended_unix_s,
             verdict.exit_code,
             verdict.reason,
-            self._names(verdict.node_ids),
+            self._node_names(verdict.node_ids),
             verdict.by,
         )
 
-    def _from_service(self, record: ServiceRecord) -> Run:
+    def _run_from_service(self, record: ServiceRecord) -> Run:
         """Return a run that is under way, or that of a job that runs once when it is applied."""
         key, run = ServiceKey(record.project, record.spec.name), record.spec.dray.run
-        ends, tasks = self._slot_results.get(key, []), self._state.tasks_of(key)
-        started = [result.started_unix_s for result in ends]
+        results, tasks = self._slot_results.get(key, []), self._state.tasks_of(key)
+        started = [result.started_unix_s for result in results]
         started += [task.observed.started_unix_s for task in tasks if task.observed]
-        node_ids = [*(each.node_id for each in ends), *(each.node_id for each in tasks)]
-        is_over = run is None and bool(ends) and all(map(_is_over, tasks))
-        failed = next((result for result in ends if result.exit_code), None)
-        waits = next((task.reason for task in tasks if not _is_over(task) and task.reason), "")
+        node_ids = [*(item.node_id for item in results), *(item.node_id for item in tasks)]
+        is_finished = run is None and bool(results) and all(map(_is_finished, tasks))
+        failed = next((result for result in results if result.exit_code), None)
+        pending_reason = next(
+            (task.reason for task in tasks if not _is_finished(task) and task.reason), ""
+        )
         return Run(
             run.number if run else 0,
             run.due_unix_s if run else 0.0,
             record.created_unix_s,
             min(filter(None, started), default=0.0),
-            max(result.ended_unix_s for result in ends) or record.created_unix_s
-            if is_over
+            max(result.ended_unix_s for result in results) or record.created_unix_s
+            if is_finished
             else 0.0,
-            (failed.exit_code if failed else 0) if is_over else None,
-            failed.reason if failed else waits,
-            self._names(node_ids),
+            (failed.exit_code if failed else 0) if is_finished else None,
+            failed.reason if failed else pending_reason,
+            self._node_names(node_ids),
             record.by,
         )
 
-    def _names(self, node_ids: Iterable[NodeId | None]) -> tuple[str, ...]:
+    def _node_names(self, node_ids: Iterable[NodeId | None]) -> tuple[str, ...]:
         nodes = self._state.snapshot.nodes
         names = {
             nodes[node_id].name if node_id in nodes else str(node_id)
@@ -173,9 +181,9 @@ class _Runs:
         return tuple(sorted(names)[:NODES_MAX])
 
 
-def _is_off(record: ServiceRecord) -> bool:
+def _has_zero_replicas(record: ServiceRecord) -> bool:
     return record.spec.mode.kind not in GLOBAL_KINDS and not record.spec.mode.replicas
 
 
-def _is_over(task: Task) -> bool:
+def _is_finished(task: Task) -> bool:
     return task.state in _FINISHED_STATES and task.task_id is None

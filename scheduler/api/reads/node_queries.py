@@ -40,7 +40,7 @@ class NodeQueries:
     """One scheduler's handlers of the RPCs that query a node."""
 
     def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
-        """Ask through the environment's relays."""
+        """Query nodes through the environment's relays."""
         self._environment = environment
         self._states = states
 
@@ -48,7 +48,7 @@ class NodeQueries:
         """Return the members of gossip as one node sees them, by name."""
         state = self._states.current()
         record = find_node(state.snapshot, request.node)
-        answers = await self._ask(record, OpenRelay(members=MembersQuery()), MembersAnswer)
+        answers = await self._query_node(record, OpenRelay(members=MembersQuery()), MembersAnswer)
         members: list[GossipMember] = [member for answer in answers for member in answer.members]
         members.sort(key=lambda member: (member.name, member.node_id))
         return HandlerResult(ListMembersResponse(members=tuple(members[:MEMBERS_MAX])), state)
@@ -60,7 +60,7 @@ class NodeQueries:
             raise InvalidRequest("the query has no name", context={"field": "query.name"})
         state = self._states.current()
         record = find_node(state.snapshot, request.node) if request.node else _any_ready_node(state)
-        answers = await self._ask(record, OpenRelay(dns=query), DnsAnswer)
+        answers = await self._query_node(record, OpenRelay(dns=query), DnsAnswer)
         return HandlerResult(ExplainDnsResponse(node=record.name, answer=answers[-1]), state)
 
     async def get_usage_history(self, request: cluster_pb2.GetUsageHistoryRequest) -> HandlerResult:
@@ -68,10 +68,10 @@ class NodeQueries:
         query = from_proto(request.query, UsageQuery, name="query")
         state = self._states.current()
         record = find_node(state.snapshot, request.node)
-        answers = await self._ask(record, OpenRelay(usage=query), UsageHistory)
+        answers = await self._query_node(record, OpenRelay(usage=query), UsageHistory)
         return HandlerResult(GetUsageHistoryResponse(history=answers[-1]), state)
 
-    async def _ask(self, record: NodeRecord, request: OpenRelay, kind: type[T]) -> list[T]:
+    async def _query_node(self, record: NodeRecord, request: OpenRelay, kind: type[T]) -> list[T]:
         """Query a node through a relay, and return its responses; at least one."""
         responses: list[T] = []
         try:

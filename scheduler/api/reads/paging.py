@@ -43,7 +43,7 @@ class Paginator:
     """The lists of this scheduler that are being read page by page."""
 
     def __init__(self, scheduler_id: SchedulerId, states: StateProvider, clock: Clock) -> None:
-        """Take states from `states`, keep time by `clock`."""
+        """Store the dependencies."""
         self._scheduler_id = scheduler_id
         self._states = states
         self._clock = clock
@@ -103,7 +103,7 @@ class Paginator:
             raise InvalidRequest(
                 "page.page_token is not a token of dray", context={"field": "page.page_token"}
             )
-        self._expire()
+        self._evict_expired_lists()
         number = int(match[2])
         if match[1] != self._scheduler_id or number not in self._cached_lists:
             raise DrayError(
@@ -115,7 +115,7 @@ class Paginator:
 
     def _cache_list(self, state: State, number: int) -> int:
         """Cache a list's state for another TTL, and return its number; pass 0 for a new list."""
-        self._expire()
+        self._evict_expired_lists()
         expires_s = self._clock.monotonic_s() + LIST_TTL_S
         if number:
             self._cached_lists[number] = (expires_s, state)
@@ -126,7 +126,7 @@ class Paginator:
         self._cached_lists[self._last_list_number] = (expires_s, state)
         return self._last_list_number
 
-    def _expire(self) -> None:
+    def _evict_expired_lists(self) -> None:
         now_s = self._clock.monotonic_s()
         for number in [key for key, (ends_s, _) in self._cached_lists.items() if ends_s <= now_s]:
             del self._cached_lists[number]

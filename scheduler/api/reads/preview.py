@@ -66,7 +66,7 @@ class Previews:
     def __init__(self, environment: ApiEnvironment) -> None:
         """Take time and ids from the environment."""
         self._environment = environment
-        self._fleet = NodeColumns(environment.rules)
+        self._node_columns = NodeColumns(environment.rules)
         self._lock = asyncio.Lock()
 
     async def of(
@@ -82,31 +82,31 @@ class Previews:
         if memory is None:
             return _NO_LEADER_PREVIEW
         async with self._lock:
-            return await asyncio.to_thread(self._plan_preview, memory, after, only)
+            return await asyncio.to_thread(self._compute_plan, memory, after, only)
 
     async def moves(
         self, memory: LeaderState, snapshot: Snapshot, goal: RebalanceGoal, moves_max: int
     ) -> PlanRebalanceResponse:
         """Return the few moves that would do most for a goal; nothing is changed."""
         async with self._lock:
-            return await asyncio.to_thread(self._moves, memory, snapshot, goal, moves_max)
+            return await asyncio.to_thread(self._compute_moves, memory, snapshot, goal, moves_max)
 
-    def _moves(
+    def _compute_moves(
         self, memory: LeaderState, snapshot: Snapshot, goal: RebalanceGoal, moves_max: int
     ) -> PlanRebalanceResponse:
         snapshot = snapshot_after_moves(snapshot)
-        view = self._fleet.view(snapshot, memory.observed)
-        stays = unmovable_services(
+        view = self._node_columns.view(snapshot, memory.observed)
+        unmovable = unmovable_services(
             snapshot, memory.observed, lambda mode: mode is not RebalanceMode.OFF
         )
-        plan = plan_moves(view, moves_max, MOVE_GOALS[goal], stays)
+        plan = plan_moves(view, moves_max, MOVE_GOALS[goal], unmovable)
         names = {node_id: record.name for node_id, record in snapshot.nodes.items()}
-        there = _slots_by_node(snapshot)
+        slots_by_node = _slots_by_node(snapshot)
         reason = "empties a node" if goal is RebalanceGoal.COMPACT else "evens out the nodes"
         actions = tuple(
             PlannedAction(
                 PlannedActionKind.MOVE,
-                there[move.from_node, move.service].pop(),
+                slots_by_node[move.from_node, move.service].pop(),
                 names.get(move.from_node, ""),
                 names.get(move.to_node, ""),
                 reason,
@@ -116,11 +116,11 @@ class Previews:
         freed = sorted(names.get(node_id, "") for node_id in plan.emptied)
         return PlanRebalanceResponse(moves=actions, freed_nodes=tuple(freed))
 
-    def _plan_preview(
+    def _compute_plan(
         self, memory: LeaderState, after: Snapshot, only: ServiceKey | None
     ) -> PlanPreview:
-        observed, held = memory.observed, _index(memory, after)
-        services = after.services.keys() | set(held)
+        observed, task_index = memory.observed, _task_index_for(memory, after)
+        services = after.services.keys() | set(task_index)
         if only is not None:
             services = {key for key in services if key.project == only.project}
         now_unix_s = self._environment.clock.unix_s()
@@ -129,7 +129,7 @@ class Previews:
             planned = plan_round(
                 stored,
                 observed,
-                self._fleet,
+                self._node_columns,
                 epoch=NO_EPOCH,
                 now_unix_s=now_unix_s,
                 ids=self._environment.ids,
@@ -138,7 +138,7 @@ class Previews:
             is_whole = scope.services == frozenset(services)
             return planned, [] if is_whole else list(step_batches(stored, planned.steps, NO_EPOCH))
 
-        planned, _ = plan_with_fault_isolation(part, after, Scope(held, frozenset(services)))
+        planned, _ = plan_with_fault_isolation(part, after, Scope(task_index, frozenset(services)))
         unplaced = planned.placement.unplaced
         nodes: dict[SlotKey, tuple[NodeRefusal, ...]] = {}
         if only is not None and any(
@@ -149,22 +149,22 @@ class Previews:
                 for action in planned.plan.actions
                 if isinstance(action, CreateTask | MoveTask) and action.slot.service_key == only
             ]
-            view = self._fleet.view(after, observed)
-            groups = with_leaving_tasks(build_task_groups(after, wanted), planned.plan, held)
+            view = self._node_columns.view(after, observed)
+            groups = with_leaving_tasks(build_task_groups(after, wanted), planned.plan, task_index)
             for group in groups:
                 nodes |= dict.fromkeys(group.slots, node_refusals(view, group))
         return PlanPreview(
-            _actions(after, planned.plan, planned.placement, only),
+            _planned_actions(after, planned.plan, planned.placement, only),
             tuple(
-                _explanation(group_refusal, nodes.get(group_refusal.slots[0], ()))
+                _explain_unplaced(group_refusal, nodes.get(group_refusal.slots[0], ()))
                 for group_refusal in unplaced
                 if only is None or group_refusal.slots[0].service_key == only
             ),
-            _warnings(planned.plan, only),
+            _plan_warnings(planned.plan, only),
         )
 
 
-def _index(memory: LeaderState, after: Snapshot) -> TaskIndex:
+def _task_index_for(memory: LeaderState, after: Snapshot) -> TaskIndex:
     """Return the tasks of a snapshot; the leader's plans have indexed nearly all of them."""
     index = memory.tasks.copy() if memory.tasks else TaskIndex()
     index.update(after)
@@ -183,42 +183,42 @@ def _slots_by_node(snapshot: Snapshot) -> dict[tuple[NodeId, ServiceKey], list[S
     return by_node
 
 
-def _actions(
+def _planned_actions(
     snapshot: Snapshot, plan: Plan, placement: PlacementResult, only: ServiceKey | None
 ) -> tuple[PlannedAction, ...]:
     names = {node_id: record.name for node_id, record in snapshot.nodes.items()}
-    goes_to: dict[SlotKey, str] = {
+    target_nodes: dict[SlotKey, str] = {
         placed.slot: names.get(placed.node_id, "") for placed in placement.placed
     }
     return tuple(
         planned
         for action in plan.actions
         if only is None or action.slot.service_key == only
-        if (planned := _planned_action(action, names, goes_to)) is not None
+        if (planned := _planned_action(action, names, target_nodes)) is not None
     )
 
 
 def _planned_action(
-    action: Action, names: dict[NodeId, str], goes_to: dict[SlotKey, str]
+    action: Action, names: dict[NodeId, str], target_nodes: dict[SlotKey, str]
 ) -> PlannedAction | None:
     """Return the API's view of an action; None for one that only cleans up."""
     reason = action.reason.value
     match action:
         case CreateTask(slot):
-            to_node = goes_to.get(slot, "")
+            to_node = target_nodes.get(slot, "")
             return PlannedAction(PlannedActionKind.CREATE, slot, "", to_node, reason)
         case StopTask(slot):
             node = names.get(action.node_id, "")
             return PlannedAction(PlannedActionKind.STOP, slot, node, "", reason)
         case MoveTask(slot):
             node = names.get(action.old_node_id, "")
-            to_node = goes_to.get(slot, "")
+            to_node = target_nodes.get(slot, "")
             return PlannedAction(PlannedActionKind.MOVE, slot, node, to_node, reason)
         case _:
             return None
 
 
-def _explanation(unplaced: Unplaced, nodes: tuple[NodeRefusal, ...]) -> PendingExplanation:
+def _explain_unplaced(unplaced: Unplaced, nodes: tuple[NodeRefusal, ...]) -> PendingExplanation:
     summary, _, change = unplaced.advice.partition(". ")
     refusals = tuple(
         RefusalCount(
@@ -240,7 +240,7 @@ def truncate_slots(pending: PendingExplanation) -> PendingExplanation:
     return replace(pending, slots=pending.slots[:LIST_ITEMS_MAX], summary=summary)
 
 
-def _warnings(plan: Plan, only: ServiceKey | None) -> tuple[str, ...]:
+def _plan_warnings(plan: Plan, only: ServiceKey | None) -> tuple[str, ...]:
     subject = f"{only.project}/{only.service}" if only else ""
     failed = (
         (

@@ -41,10 +41,10 @@ _RETRY_INITIAL_S: Final = 0.25  # before a failed node is retried; doubles
 _RETRY_MAX_S: Final = 2.0
 _READ_AHEAD_MESSAGES: Final = 4  # of one node, 64 KiB each: read ahead of the merge
 _BATCH_BYTES_MAX: Final = 262_144  # of one reply, well below a message
-_END: Final = None
+_END_OF_STREAM: Final = None
 
 
-class _Source:
+class _NodeLogSource:
     """The lines of one node, read a little ahead."""
 
     def __init__(self, node_id: NodeId) -> None:
@@ -56,7 +56,7 @@ class LogStreams:
     """The log queries of one scheduler."""
 
     def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
-        """Ask nodes through the environment's relays."""
+        """Query nodes through the environment's relays."""
         self._environment = environment
         self._states = states
 
@@ -72,11 +72,15 @@ class LogStreams:
         state = self._states.current()
         project = _validate_query(state, query)
         query = replace(query, kept_since_unix_s=project.created_unix_s)
-        nodes = _nodes_of(state, query)
+        nodes = _nodes_for_query(state, query)
         yield StreamLogsResponse(header)
         if not nodes and not query.follow:
             yield StreamLogsResponse(notices=(LogNotice(None, message=_no_tasks_message(query)),))
-        merge = self._follow(query, nodes) if query.follow else self._merge_lines(query, nodes)
+        merge = (
+            self._follow_all_nodes(query, nodes)
+            if query.follow
+            else self._merge_lines(query, nodes)
+        )
         async with contextlib.aclosing(merge) as replies:
             async for reply in replies:
                 yield reply
@@ -85,14 +89,15 @@ class LogStreams:
         self, query: LogQuery, nodes: list[NodeId]
     ) -> AsyncGenerator[StreamLogsResponse, None]:
         """Yield all lines in time order, and end."""
-        sources = [_Source(node_id) for node_id in nodes]
+        sources = [_NodeLogSource(node_id) for node_id in nodes]
         readers = [
-            asyncio.create_task(self._read(source, query), name="log reader") for source in sources
+            asyncio.create_task(self._read_node_logs(source, query), name="log reader")
+            for source in sources
         ]
         try:
             heads: dict[int, list[LogLine]] = {}
             for number, source in enumerate(sources):
-                async for notice in _refill(heads, number, source):
+                async for notice in _load_next_lines(heads, number, source):
                     yield StreamLogsResponse(notices=(notice,))
             batch: list[LogLine] = []
             size_bytes = 0
@@ -103,7 +108,7 @@ class LogStreams:
                 size_bytes += len(line.line) + 64
                 if not heads[number]:
                     del heads[number]
-                    async for notice in _refill(heads, number, sources[number]):
+                    async for notice in _load_next_lines(heads, number, sources[number]):
                         yield StreamLogsResponse(notices=(notice,))
                 if size_bytes >= _BATCH_BYTES_MAX:
                     yield StreamLogsResponse(lines=tuple(batch))
@@ -113,12 +118,14 @@ class LogStreams:
         finally:
             await _cancel_all(readers)
 
-    async def _follow(
+    async def _follow_all_nodes(
         self, query: LogQuery, nodes: list[NodeId]
     ) -> AsyncGenerator[StreamLogsResponse, None]:
         """Yield lines as they arrive, also of nodes that get tasks of the query later."""
         shared: asyncio.Queue[LogLines | LogNotice] = asyncio.Queue(_READ_AHEAD_MESSAGES)
-        reading = asyncio.create_task(self._follow_nodes(query, nodes, shared), name="log nodes")
+        reading = asyncio.create_task(
+            self._run_node_followers(query, nodes, shared), name="log nodes"
+        )
         try:
             while True:
                 message = await _next_message(shared, reading)
@@ -129,7 +136,7 @@ class LogStreams:
         finally:
             await _cancel_all([reading])
 
-    async def _follow_nodes(
+    async def _run_node_followers(
         self, query: LogQuery, nodes: list[NodeId], shared: asyncio.Queue[LogLines | LogNotice]
     ) -> None:
         """Run a reader for every node that has tasks of the query, until cancelled.
@@ -143,7 +150,7 @@ class LogStreams:
             async with asyncio.TaskGroup() as group:
                 while True:
                     state = self._states.current()
-                    for node_id in (*nodes, *_nodes_of(state, query)):
+                    for node_id in (*nodes, *_nodes_for_query(state, query)):
                         if node_id not in known:
                             known.add(node_id)
                             group.create_task(self._follow_node(node_id, current, shared))
@@ -158,7 +165,7 @@ class LogStreams:
     ) -> None:
         """Follow one node's lines, resuming from the last position after a disconnect."""
         clock = self._environment.clock
-        began_unix_s = clock.unix_s()
+        started_unix_s = clock.unix_s()
         positions = LogPositions(query.read_to)
         node_query, pause_s, is_disconnected, has_begun = query, _RETRY_INITIAL_S, False, False
         while True:
@@ -179,17 +186,17 @@ class LogStreams:
             except DrayError as error:
                 is_removed = node_id not in self._environment.mirror.snapshot.nodes
                 if is_removed or not error.retryable:
-                    await shared.put(self._missing_notice(node_id, error))
+                    await shared.put(self._missing_lines_notice(node_id, error))
                     return
                 if not is_disconnected:
                     is_disconnected = True
-                    await shared.put(self._delayed_notice(node_id, error))
+                    await shared.put(self._delayed_lines_notice(node_id, error))
             if has_begun or query.tail == 0:  # else the last lines are still to come
-                node_query = positions.rest_of(query, began_unix_s)
+                node_query = positions.rest_of(query, started_unix_s)
             await clock.sleep(pause_s)
             pause_s = min(2 * pause_s, _RETRY_MAX_S)
 
-    async def _read(self, source: _Source, query: LogQuery) -> None:
+    async def _read_node_logs(self, source: _NodeLogSource, query: LogQuery) -> None:
         """Read one node's lines into its queue; a failure becomes a notice."""
         try:
             request = OpenRelay(logs=query)
@@ -198,14 +205,14 @@ class LogStreams:
                     if isinstance(message, LogLines | LogNotice):
                         await source.queue.put(message)
         except DrayError as error:
-            await source.queue.put(self._missing_notice(source.node_id, error))
-        await source.queue.put(_END)
+            await source.queue.put(self._missing_lines_notice(source.node_id, error))
+        await source.queue.put(_END_OF_STREAM)
 
-    def _missing_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
+    def _missing_lines_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
         text = f"lines from node {self._name(node_id)} are missing: {error.message}"
         return LogNotice(None, node_id, text)
 
-    def _delayed_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
+    def _delayed_lines_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
         text = f"lines from node {self._name(node_id)} will follow when it is back: {error.message}"
         return LogNotice(None, node_id, text)
 
@@ -229,11 +236,11 @@ async def _next_message(
             await _cancel_all([getting])
 
 
-async def _refill(
-    heads: dict[int, list[LogLine]], number: int, source: _Source
+async def _load_next_lines(
+    heads: dict[int, list[LogLine]], number: int, source: _NodeLogSource
 ) -> AsyncIterator[LogNotice]:
     """Load the next lines of a source, newest first; yield the notices before them."""
-    while (message := await source.queue.get()) is not _END:
+    while (message := await source.queue.get()) is not _END_OF_STREAM:
         if isinstance(message, LogNotice):
             yield message
         elif message.lines:
@@ -285,7 +292,7 @@ def _no_tasks_message(query: LogQuery) -> str:
     )
 
 
-def _nodes_of(state: State, query: LogQuery) -> list[NodeId]:
+def _nodes_for_query(state: State, query: LogQuery) -> list[NodeId]:
     """Return the nodes that have tasks of the query, or outputs of jobs that it names."""
 
     def is_named(name: str) -> bool:

@@ -72,7 +72,9 @@ _V = TypeVar("_V")
 
 FIRST_MESSAGE_TIMEOUT_S: Final = 10.0  # for the first message of a stream of requests
 PORT_MAX: Final = 65_535
-_REACHABLE: Final = frozenset({SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.STOPPING})
+_STATES_WITH_CONTAINER: Final = frozenset(
+    {SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.STOPPING}
+)
 _COMMAND_BYTES_MAX: Final = 131_072  # Linux's limit for one argument, applied to the whole command
 
 
@@ -82,46 +84,58 @@ class StreamHandlers:
     def __init__(
         self, environment: ApiEnvironment, states: StateProvider, calls: RpcMiddleware
     ) -> None:
-        """Serve through the environment's relays, or the leader by `calls`."""
+        """Store the dependencies; `calls` forwards to the leader."""
         self._environment = environment
         self._states = states
-        self._calls = calls
-        self._logs = LogStreams(environment, states)
+        self._middleware = calls
+        self._log_merger = LogStreams(environment, states)
         self._contents = Contents(environment)
 
     # --- one request ---
 
     async def stream_logs(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Stream log lines."""
-        async for reply in self._replies("StreamLogs", request, context, self._log_replies):
+        async for reply in self._serve_server_stream(
+            "StreamLogs", request, context, self._log_replies
+        ):
             yield reply
 
     async def copy_from_task(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Stream a path of a container as a tar archive."""
-        async for reply in self._replies("CopyFromTask", request, context, self._copy_replies):
+        async for reply in self._serve_server_stream(
+            "CopyFromTask", request, context, self._copy_from_task_replies
+        ):
             yield reply
 
     async def fetch_image(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Have a node pull an image, and stream its progress."""
-        async for reply in self._replies("FetchImage", request, context, self._fetch_replies):
+        async for reply in self._serve_server_stream(
+            "FetchImage", request, context, self._fetch_image_replies
+        ):
             yield reply
 
     async def inspect_images(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Have a node look images up, and stream what it finds."""
-        async for reply in self._replies("InspectImages", request, context, self._image_replies):
+        async for reply in self._serve_server_stream(
+            "InspectImages", request, context, self._inspect_images_replies
+        ):
             yield reply
 
     async def list_storage(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Stream what a node's engine stores."""
-        async for reply in self._replies("ListStorage", request, context, self._storage_replies):
+        async for reply in self._serve_server_stream(
+            "ListStorage", request, context, self._list_storage_replies
+        ):
             yield reply
 
     async def remove_storage(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Have a node remove images and volumes, and stream what became of each."""
-        async for reply in self._replies("RemoveStorage", request, context, self._removal_replies):
+        async for reply in self._serve_server_stream(
+            "RemoveStorage", request, context, self._remove_storage_replies
+        ):
             yield reply
 
-    async def _replies(
+    async def _serve_server_stream(
         self,
         method: str,
         request: Any,
@@ -130,26 +144,26 @@ class StreamHandlers:
     ) -> AsyncIterator[Any]:
         """Yield the replies of a call, from here or from the leader."""
         try:
-            with self._calls.line(method, request, context):
-                leader = self._leader_for(request)
+            with self._middleware.line(method, request, context):
+                leader = self._forwarding_target(request)
                 await self._states.prepare()
                 if leader is None:
                     async for reply in serve(request):
                         yield reply
                 else:
-                    async for reply in self._calls.stream_of_leader(method, request, leader):
+                    async for reply in self._middleware.stream_of_leader(method, request, leader):
                         yield reply
         except DrayError as error:
             await abort(context, error)
 
     async def _log_replies(self, request: Any) -> AsyncIterator[Any]:
-        header = self._header()
-        async for reply in self._logs.replies(request, header):
+        header = self._response_header()
+        async for reply in self._log_merger.replies(request, header):
             yield to_proto(reply, cluster_pb2.StreamLogsResponse)
 
-    async def _copy_replies(self, request: Any) -> AsyncIterator[Any]:
+    async def _copy_from_task_replies(self, request: Any) -> AsyncIterator[Any]:
         node_id, options = self._resolve_copy(request.options)
-        header = to_proto(self._header(), types_pb2.ResponseHeader)
+        header = to_proto(self._response_header(), types_pb2.ResponseHeader)
         yield cluster_pb2.CopyFromTaskResponse(header=header)
         async with self._environment.relays.open(node_id, OpenRelay(copy_from=options)) as relay:
             async for piece in relay.output():
@@ -157,7 +171,7 @@ class StreamHandlers:
                     raise PeerMisbehaved("the node sent no archive")
                 yield cluster_pb2.CopyFromTaskResponse(archive=piece)
 
-    async def _fetch_replies(self, request: Any) -> AsyncIterator[Any]:
+    async def _fetch_image_replies(self, request: Any) -> AsyncIterator[Any]:
         image = from_proto(request.image, ImageFetch, name="image")
         if not image.reference:
             raise InvalidRequest("the image needs a reference", context={"field": "image"})
@@ -165,7 +179,7 @@ class StreamHandlers:
         if not image.auth:
             auth = await self._contents.credentials(request.project, registry_of(image.reference))
             image = dataclasses.replace(image, auth=auth)
-        header: ResponseHeader | None = self._header()
+        header: ResponseHeader | None = self._response_header()
         async with self._environment.relays.open(node_id, OpenRelay(fetch_image=image)) as relay:
             async for progress in relay.output():
                 if not isinstance(progress, PullProgress):
@@ -174,7 +188,7 @@ class StreamHandlers:
                 yield to_proto(reply, cluster_pb2.FetchImageResponse)
                 header = None
 
-    async def _image_replies(self, request: Any) -> AsyncIterator[Any]:
+    async def _inspect_images_replies(self, request: Any) -> AsyncIterator[Any]:
         query = from_proto(request.query, ImageQuery, name="query")
         references = [image.reference for image in query.images]
         if len(references) > LOOKUPS_MAX or not all(map(is_reference, references)):
@@ -196,7 +210,7 @@ class StreamHandlers:
         async for header, image in self._query_node(request.node, relay_request, ImageInfo):
             yield to_proto(InspectImagesResponse(header, image), cluster_pb2.InspectImagesResponse)
 
-    async def _storage_replies(self, request: Any) -> AsyncIterator[Any]:
+    async def _list_storage_replies(self, request: Any) -> AsyncIterator[Any]:
         relay_request = OpenRelay(storage=from_proto(request.query, StorageQuery, name="query"))
         async for header, listing in self._query_node(request.node, relay_request, StorageAnswer):
             snapshot = self._states.current().snapshot
@@ -207,17 +221,17 @@ class StreamHandlers:
             storage = dataclasses.replace(listing, volumes=volumes)
             yield to_proto(ListStorageResponse(header, storage), cluster_pb2.ListStorageResponse)
 
-    async def _removal_replies(self, request: Any) -> AsyncIterator[Any]:
+    async def _remove_storage_replies(self, request: Any) -> AsyncIterator[Any]:
         removal = from_proto(request.removal, StorageRemoval, name="removal")
         relay_request = OpenRelay(remove_storage=removal)
         for name in removal.volumes:  # first, since a large removal may outlast the client
-            await self._forget_volume(request.node, name, is_gone=False)
+            await self._update_pins_for_removal(request.node, name, is_gone=False)
         async for header, done in self._query_node(request.node, relay_request, StorageRemoved):
             if done.name in removal.volumes and not done.problem:
-                await self._forget_volume(request.node, done.name, is_gone=True)
+                await self._update_pins_for_removal(request.node, done.name, is_gone=True)
             yield to_proto(RemoveStorageResponse(header, done), cluster_pb2.RemoveStorageResponse)
 
-    async def _forget_volume(self, node: str, name: str, *, is_gone: bool) -> None:
+    async def _update_pins_for_removal(self, node: str, name: str, *, is_gone: bool) -> None:
         """Update the pins of a volume that a user removes, so that its service can start afresh.
 
         Before the removal it may start empty on the same node; after it, on any node. The pin is
@@ -244,12 +258,12 @@ class StreamHandlers:
                 await store.commit(Txn((unchanged,), (change,), applies_once=True))
 
     async def _query_node(
-        self, node: str, asked: OpenRelay, kind: type[_V]
+        self, node: str, relay_request: OpenRelay, kind: type[_V]
     ) -> AsyncIterator[tuple[ResponseHeader | None, _V]]:
         """Yield a node's responses, the first one with the response header."""
         node_id = find_node(self._states.current().snapshot, node).node_id
-        header: ResponseHeader | None = self._header()
-        async with self._environment.relays.open(node_id, asked) as relay:
+        header: ResponseHeader | None = self._response_header()
+        async with self._environment.relays.open(node_id, relay_request) as relay:
             async for message in relay.output():
                 if not isinstance(message, kind):
                     raise PeerMisbehaved("the node sent an answer of another kind")
@@ -282,14 +296,14 @@ class StreamHandlers:
         """Yield the responses of a bidirectional streaming call, from here or from the leader."""
         try:
             first = await read_opening_message(requests, "open")
-            with self._calls.line(method, first.open, context):
-                leader = self._leader_for(first.open)
+            with self._middleware.line(method, first.open, context):
+                leader = self._forwarding_target(first.open)
                 await self._states.prepare()
                 if leader is None:
                     replies = serve(first.open, requests)
                 else:
-                    first.open.CopyFrom(self._calls.forwarded(first.open))
-                    replies = self._calls.exchange(method, first, requests, leader)
+                    first.open.CopyFrom(self._middleware.forwarded(first.open))
+                    replies = self._middleware.exchange(method, first, requests, leader)
                 async for reply in replies:
                     yield reply
         except DrayError as error:
@@ -305,13 +319,13 @@ class StreamHandlers:
                 f"the command has {size_bytes} bytes; it must have 1 to {_COMMAND_BYTES_MAX}",
                 context={"field": "start.command"},
             )
-        held = self._target(start.target)
-        relay_request = OpenRelay(exec=_exec_on(start, held))
-        async with self._environment.relays.open(held.node_id, relay_request) as relay:
+        assigned = self._target(start.target)
+        relay_request = OpenRelay(exec=_pin_exec_to_task(start, assigned))
+        async with self._environment.relays.open(assigned.node_id, relay_request) as relay:
             yield cluster_pb2.ExecResponse(
-                header=to_proto(self._header(), types_pb2.ResponseHeader)
+                header=to_proto(self._response_header(), types_pb2.ResponseHeader)
             )
-            pump = asyncio.create_task(_pump_input(requests, relay), name="exec input")
+            pump = asyncio.create_task(_pump_exec_input(requests, relay), name="exec input")
             try:
                 async for output in relay.output():
                     if not isinstance(output, ExecOutput):
@@ -330,11 +344,13 @@ class StreamHandlers:
                 f"a port is a number from 1 to {PORT_MAX}, not {wanted.port}",
                 context={"field": "target.port"},
             )
-        held = self._target(wanted.target)
-        relay_request = OpenRelay(connect=PortTarget(TaskTarget(held.task.task_id), wanted.port))
-        async with self._environment.relays.open(held.node_id, relay_request) as relay:
-            pump = asyncio.create_task(_pump_data(requests, relay), name="forwarded port")
-            header: Any = to_proto(self._header(), types_pb2.ResponseHeader)
+        assigned = self._target(wanted.target)
+        relay_request = OpenRelay(
+            connect=PortTarget(TaskTarget(assigned.task.task_id), wanted.port)
+        )
+        async with self._environment.relays.open(assigned.node_id, relay_request) as relay:
+            pump = asyncio.create_task(_pump_port_data(requests, relay), name="forwarded port")
+            header: Any = to_proto(self._response_header(), types_pb2.ResponseHeader)
             try:
                 async for piece in relay.output():
                     if not isinstance(piece, bytes):
@@ -363,7 +379,7 @@ class StreamHandlers:
         Raises:
             DrayError: It is not there, or a volume is to be emptied that a service uses.
         """
-        options = _copy_options(message)
+        options = _parse_copy_options(message)
         if (volume := options.volume) is not None:
             if options.target != TaskTarget():  # whose project may be another than the volume's
                 raise InvalidRequest(
@@ -381,8 +397,10 @@ class StreamHandlers:
             resolved = dataclasses.replace(volume, made=made)
             node_id = find_node(snapshot, volume.node).node_id
             return node_id, dataclasses.replace(options, volume=resolved)
-        held = self._target(options.target)
-        return held.node_id, dataclasses.replace(options, target=TaskTarget(held.task.task_id))
+        assigned = self._target(options.target)
+        return assigned.node_id, dataclasses.replace(
+            options, target=TaskTarget(assigned.task.task_id)
+        )
 
     def _image_destination(self, opened: Any) -> tuple[NodeId, OpenRelay]:
         image = from_proto(opened.image, ImageIdentity, name="image")
@@ -399,19 +417,19 @@ class StreamHandlers:
         method: str,
         requests: AsyncIterator[Any],
         context: Any,
-        place: Callable[[Any], tuple[NodeId, OpenRelay]],
+        resolve_destination: Callable[[Any], tuple[NodeId, OpenRelay]],
     ) -> Any:
         """Receive an archive, here or at the leader, and return the reply."""
         try:
             first = await read_opening_message(requests, "open")
-            with self._calls.line(method, first.open, context):
-                leader = self._leader_for(first.open)
+            with self._middleware.line(method, first.open, context):
+                leader = self._forwarding_target(first.open)
                 await self._states.prepare()
                 if leader is not None:
                     return await self._forward_archive(method, first, requests, leader, context)
-                copied_bytes = await self._relay_archive(requests, *place(first.open))
+                copied_bytes = await self._relay_archive(requests, *resolve_destination(first.open))
             await drain_requests(requests, context)
-            header = to_proto(self._header(), types_pb2.ResponseHeader)
+            header = to_proto(self._response_header(), types_pb2.ResponseHeader)
             return getattr(cluster_pb2, f"{method}Response")(
                 header=header, copied_bytes=copied_bytes
             )
@@ -420,17 +438,17 @@ class StreamHandlers:
             await abort(context, error)
 
     async def _relay_archive(
-        self, requests: AsyncIterator[Any], node_id: NodeId, asked: OpenRelay
+        self, requests: AsyncIterator[Any], node_id: NodeId, relay_request: OpenRelay
     ) -> int:
         """Send an archive to a node; return how many bytes it took, which may be fewer than all."""
-        async with self._environment.relays.open(node_id, asked) as relay:
-            answer = asyncio.create_task(_wait_for_node(relay), name="archive answer")
+        async with self._environment.relays.open(node_id, relay_request) as relay:
+            node_result = asyncio.create_task(_wait_for_relay_end(relay), name="archive answer")
             try:
-                with contextlib.suppress(Unavailable):  # it has ended: the answer tells how
-                    await _send_archive(requests, relay, answer)
-                await answer
+                with contextlib.suppress(Unavailable):  # it closed: the node's result says why
+                    await _send_archive(requests, relay, node_result)
+                await node_result
             finally:
-                await _cancel_and_wait(answer)
+                await _cancel_and_wait(node_result)
             return relay.copied_bytes
 
     async def _forward_archive(
@@ -441,8 +459,8 @@ class StreamHandlers:
         leader: LeaderInfo,
         context: Any,
     ) -> Any:
-        first.open.CopyFrom(self._calls.forwarded(first.open))
-        call = self._calls.open(leader.address, method, is_reply_stream=False)
+        first.open.CopyFrom(self._middleware.forwarded(first.open))
+        call = self._middleware.open(leader.address, method, is_reply_stream=False)
         pump = asyncio.create_task(forward(first, requests, call), name="copy")
         try:
             await call.initial_metadata()
@@ -457,7 +475,7 @@ class StreamHandlers:
 
     # --- inside ---
 
-    def _leader_for(self, request: Any) -> LeaderInfo | None:
+    def _forwarding_target(self, request: Any) -> LeaderInfo | None:
         """Return the leader to forward a call to; None: it is answered here.
 
         Raises:
@@ -472,7 +490,7 @@ class StreamHandlers:
             )
         return leader
 
-    def _header(self) -> ResponseHeader:
+    def _response_header(self) -> ResponseHeader:
         snapshot = self._environment.mirror.snapshot
         return response_header(self._environment, snapshot, is_observed=True)
 
@@ -485,11 +503,11 @@ class StreamHandlers:
         """
         state = self._states.current()
         if target.task_id is not None:
-            held = state.index.task(target.task_id)
-            if held is None or target.project not in ("", held.task.slot.project):
+            assigned = state.index.task(target.task_id)
+            if assigned is None or target.project not in ("", assigned.task.slot.project):
                 raise NotFound(f"there is no task {target.task_id}", hint="see `dray ps`")
-            _check_running(state, held, f"task {target.task_id}")
-            return held
+            _check_running(state, assigned, f"task {target.task_id}")
+            return assigned
         find_service(state.snapshot, target.project, target.service)
         return _running_task_of_slot(state, target)
 
@@ -506,27 +524,27 @@ def _running_task_of_slot(state: State, target: TaskTarget) -> AssignedTask:
         if not target.slot or held.task.slot.slot == target.slot
     ]
     for held in tasks:
-        if state.task(held).state in _REACHABLE:
+        if state.task(held).state in _STATES_WITH_CONTAINER:
             return held
     if tasks:
         _check_running(state, tasks[0], wanted)
     raise NotFound(f"{wanted} has no task", hint="see `dray ps`")
 
 
-def _check_running(state: State, held: AssignedTask, name: str) -> None:
-    task = state.task(held)
-    if task.state not in _REACHABLE:
+def _check_running(state: State, assigned: AssignedTask, name: str) -> None:
+    task = state.task(assigned)
+    if task.state not in _STATES_WITH_CONTAINER:
         reason = f": {task.reason}" if task.reason else ""
         raise FailedPrecondition(
             f"{name} is {task.state.name.lower()}{reason}", hint="see `dray ps`"
         )
 
 
-def _exec_on(start: ExecStart, held: AssignedTask) -> ExecStart:
-    return dataclasses.replace(start, target=TaskTarget(held.task.task_id))
+def _pin_exec_to_task(start: ExecStart, assigned: AssignedTask) -> ExecStart:
+    return dataclasses.replace(start, target=TaskTarget(assigned.task.task_id))
 
 
-def _copy_options(message: Any) -> CopyOptions:
+def _parse_copy_options(message: Any) -> CopyOptions:
     options = from_proto(message, CopyOptions, name="options")
     if not options.path.startswith("/"):
         raise InvalidRequest(
@@ -547,7 +565,7 @@ async def read_opening_message(requests: AsyncIterator[Any], field: str) -> Any:
     return first
 
 
-async def _pump_input(requests: AsyncIterator[Any], relay: Relay) -> None:
+async def _pump_exec_input(requests: AsyncIterator[Any], relay: Relay) -> None:
     """Send a user's input to the node until it ends; a failure there ends the output as well."""
     try:
         async for request in requests:
@@ -558,7 +576,7 @@ async def _pump_input(requests: AsyncIterator[Any], relay: Relay) -> None:
         return
 
 
-async def _pump_data(requests: AsyncIterator[Any], relay: Relay) -> None:
+async def _pump_port_data(requests: AsyncIterator[Any], relay: Relay) -> None:
     """Send a user's side of a connection to the node until it ends."""
     with contextlib.suppress(DrayError):  # the node's side tells how the connection ended
         async for request in requests:
@@ -583,18 +601,18 @@ async def drain_requests(requests: AsyncIterator[Any], context: Any) -> None:
         continue
 
 
-async def _wait_for_node(relay: Relay) -> None:
+async def _wait_for_relay_end(relay: Relay) -> None:
     """Wait until a node is done, and raise its error."""
     async for _ in relay.output():
         continue
 
 
 async def _send_archive(
-    requests: AsyncIterator[Any], relay: Relay, answer: asyncio.Task[None]
+    requests: AsyncIterator[Any], relay: Relay, node_result: asyncio.Task[None]
 ) -> None:
-    """Send the pieces of a user's archive to the node until it has answered."""
+    """Send the chunks of a user's archive to the node until it has responded."""
     async for request in requests:
-        if answer.done():
+        if node_result.done():
             return
         if request.WhichOneof("message") != "archive":
             raise InvalidRequest("messages after the first must be pieces of an archive")

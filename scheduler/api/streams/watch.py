@@ -44,10 +44,10 @@ HEARTBEAT_INTERVAL_S: Final = 10.0  # a reply reports the stream's revision at l
 CHANGES_MAX: Final = 1_000  # of one reply
 _DEBOUNCE_S: Final = 0.1  # changes that come together are sent together
 _USAGE_INTERVAL_S: Final = 5.0
-_SETTLING_POLL_INTERVAL_S: Final = 0.5
+_CONVERGENCE_POLL_INTERVAL_S: Final = 0.5
 _INLINE_SERVICES_MAX: Final = 200  # services that are read without a thread, in about 20 ms
-_PAUSE_FACTOR: Final = 4.0  # a watch pauses for so many times as long as reading takes
-_Key = tuple[Any, ...]
+_THROTTLE_FACTOR: Final = 4.0  # a watch pauses for so many times as long as reading takes
+_ObjectKey = tuple[Any, ...]
 
 
 class Watches:
@@ -56,23 +56,23 @@ class Watches:
     def __init__(
         self, environment: ApiEnvironment, states: StateProvider, calls: RpcMiddleware
     ) -> None:
-        """Serve from `states`, or the leader by `calls`."""
+        """Store the dependencies; `calls` forwards to the leader."""
         self._environment = environment
         self._states = states
-        self._calls = calls
+        self._middleware = calls
 
     async def watch(self, request: Any, context: Any) -> AsyncIterator[Any]:
         """Stream objects as they are and then every change."""
         try:
-            with self._calls.line("Watch", request, context):
+            with self._middleware.line("Watch", request, context):
                 kinds = _parse_kinds(request)
                 leader = self._environment.remote_leader()
                 if leader is not None and not request.header.forwarded_by:
-                    async for reply in self._calls.stream_of_leader("Watch", request, leader):
+                    async for reply in self._middleware.stream_of_leader("Watch", request, leader):
                         yield reply
                     raise Unavailable("the leader ended the watch", hint="watch again")
-                async for made in self._watch_locally(request, kinds):
-                    yield to_proto(made, cluster_pb2.WatchResponse)
+                async for response in self._watch_locally(request, kinds):
+                    yield to_proto(response, cluster_pb2.WatchResponse)
         except DrayError as error:
             await abort(context, error)
 
@@ -84,16 +84,16 @@ class Watches:
         objects = _ObjectReader(self._states, self._environment.clock, kinds, request)
         state = self._states.current()
         sent = await objects.read(state)
-        is_reset = _is_reset(state, request)
-        for reply in self._replies(state, [_change(value) for value in sent.values()]):
+        is_reset = _needs_reset(state, request)
+        for reply in self._batch_responses(state, [_as_change(value) for value in sent.values()]):
             yield replace(reply, is_reset=is_reset)
             is_reset = False
-        yield WatchResponse(self._header(state), is_reset=is_reset, is_complete=True)
+        yield WatchResponse(self._response_header(state), is_reset=is_reset, is_complete=True)
         was_observed = state.memory is not None
         while True:
             if not was_observed and self._environment.remote_leader() is not None:
                 raise _leader_changed_error()  # only the leader knows what nodes report
-            is_settling = any(map(_is_settling, sent.values()))
+            is_settling = any(map(_is_waiting_to_converge, sent.values()))
             await self._wait_for_change(
                 state, with_usage=request.with_usage, is_settling=is_settling
             )
@@ -102,29 +102,31 @@ class Watches:
             if (state.memory is not None) != was_observed:
                 raise _leader_changed_error()
             current = await objects.read(state)
-            changes = list(_differences(sent, current))
+            changes = list(_diff_objects(sent, current))
             sent = current
             if not changes:
-                yield WatchResponse(self._header(state))
-            for reply in self._replies(state, changes):
+                yield WatchResponse(self._response_header(state))
+            for reply in self._batch_responses(state, changes):
                 yield reply
 
-    def _replies(self, state: State, changes: list[ObjectChange]) -> Iterator[WatchResponse]:
+    def _batch_responses(
+        self, state: State, changes: list[ObjectChange]
+    ) -> Iterator[WatchResponse]:
         """Return changes in replies; only the last says that everything up to it was sent."""
-        header = self._header(state)
+        header = self._response_header(state)
         part: list[ObjectChange] = []
-        left_bytes = PART_BYTES
+        remaining_bytes = PART_BYTES
         for change in changes:
-            large_bytes = _large_bytes(change)
-            if part and (len(part) == CHANGES_MAX or large_bytes > left_bytes):
+            large_bytes = _estimate_change_bytes(change)
+            if part and (len(part) == CHANGES_MAX or large_bytes > remaining_bytes):
                 yield WatchResponse(header, changes=tuple(part))
-                part, left_bytes = [], PART_BYTES
+                part, remaining_bytes = [], PART_BYTES
             part.append(change)
-            left_bytes -= large_bytes
+            remaining_bytes -= large_bytes
         if part:
             yield WatchResponse(header, changes=tuple(part))
 
-    def _header(self, state: State) -> Any:
+    def _response_header(self, state: State) -> Any:
         return response_header(
             self._environment, state.snapshot, is_observed=state.memory is not None
         )
@@ -144,7 +146,7 @@ class Watches:
             )
         try:
             timeout_s = _USAGE_INTERVAL_S if with_usage else HEARTBEAT_INTERVAL_S
-            timeout_s = min(timeout_s, _SETTLING_POLL_INTERVAL_S) if is_settling else timeout_s
+            timeout_s = min(timeout_s, _CONVERGENCE_POLL_INTERVAL_S) if is_settling else timeout_s
             done, _ = await asyncio.wait(
                 waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
             )
@@ -170,24 +172,24 @@ class _ObjectReader:
         self.rest_s = 0.0
         self._clock = clock
         self._states = states
-        self._parse_kinds = kinds
+        self._kinds = kinds
         self._request = request
         self._stripped_records: dict[ServiceKey, tuple[ServiceRecord, ServiceRecord]] = {}
 
-    async def read(self, state: State) -> dict[_Key, Any]:
+    async def read(self, state: State) -> dict[_ObjectKey, Any]:
         """Return the watched objects by identity; those of many services are read in a thread."""
         start_s = self._clock.monotonic_s()
         if len(state.snapshot.services) <= _INLINE_SERVICES_MAX:
-            objects = dict(self._objects(state))
+            objects = dict(self._watched_objects(state))
         else:
-            objects = await asyncio.to_thread(lambda: dict(self._objects(state)))
+            objects = await asyncio.to_thread(lambda: dict(self._watched_objects(state)))
         self.rest_s = min(
-            _PAUSE_FACTOR * (self._clock.monotonic_s() - start_s), HEARTBEAT_INTERVAL_S / 2
+            _THROTTLE_FACTOR * (self._clock.monotonic_s() - start_s), HEARTBEAT_INTERVAL_S / 2
         )
         return objects
 
-    def _objects(self, state: State) -> Iterator[tuple[_Key, Any]]:
-        for key, value in _objects(state, self._parse_kinds, self._request):
+    def _watched_objects(self, state: State) -> Iterator[tuple[_ObjectKey, Any]]:
+        for key, value in _watched_objects(state, self._kinds, self._request):
             if isinstance(value, Service) and self._request.without_environment:
                 yield key, replace(value, record=self._without_environment(value.record))
             else:
@@ -206,7 +208,7 @@ def _leader_changed_error() -> DrayError:
     return Unavailable("another scheduler leads now", hint="watch again")
 
 
-def _large_bytes(change: ObjectChange) -> int:
+def _estimate_change_bytes(change: ObjectChange) -> int:
     """Return the bytes of a change's environment and ports, the parts that may be large."""
     if change.task is not None:
         return ports_bytes(change.task.ports)
@@ -216,12 +218,12 @@ def _large_bytes(change: ObjectChange) -> int:
     return environment_bytes(environment_of(record)) + ports_bytes(record.spec.ports)
 
 
-def _is_settling(value: Any) -> bool:
+def _is_waiting_to_converge(value: Any) -> bool:
     """Return whether a service will have converged once its tasks have run for long enough."""
     return isinstance(value, Service) and value.watched_until_unix_s > 0
 
 
-def _is_reset(state: State, request: Any) -> bool:
+def _needs_reset(state: State, request: Any) -> bool:
     """Return whether a client that resumes must forget what it knows.
 
     It must unless nothing was written since: deletions are not kept.
@@ -245,7 +247,9 @@ def _parse_kinds(request: Any) -> frozenset[WatchKind]:
     return kinds
 
 
-def _objects(state: State, kinds: frozenset[WatchKind], request: Any) -> Iterator[tuple[_Key, Any]]:
+def _watched_objects(
+    state: State, kinds: frozenset[WatchKind], request: Any
+) -> Iterator[tuple[_ObjectKey, Any]]:
     """Yield the watched objects with their identity."""
     project = request.project
     snapshot = state.snapshot
@@ -274,17 +278,19 @@ def _objects(state: State, kinds: frozenset[WatchKind], request: Any) -> Iterato
                 yield (WatchKind.EVENT, event.sequence), event
 
 
-def _differences(before: dict[_Key, Any], now: dict[_Key, Any]) -> Iterator[ObjectChange]:
+def _diff_objects(
+    before: dict[_ObjectKey, Any], now: dict[_ObjectKey, Any]
+) -> Iterator[ObjectChange]:
     """Yield new and changed objects, then deleted ones, but not events that left the ring."""
     for key, value in now.items():
         if before.get(key) != value:
-            yield _change(value)
+            yield _as_change(value)
     for key, value in before.items():
         if key not in now and key[0] is not WatchKind.EVENT:
-            yield _deletion(value)
+            yield _as_deletion(value)
 
 
-def _change(value: Any) -> ObjectChange:
+def _as_change(value: Any) -> ObjectChange:
     match value:
         case Project():
             return ObjectChange(project=value)
@@ -298,6 +304,6 @@ def _change(value: Any) -> ObjectChange:
             return ObjectChange(event=value)
 
 
-def _deletion(value: Any) -> ObjectChange:
+def _as_deletion(value: Any) -> ObjectChange:
     """Return the deletion of an object, with its last state."""
-    return replace(_change(value), is_deleted=True)
+    return replace(_as_change(value), is_deleted=True)

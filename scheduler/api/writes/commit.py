@@ -71,12 +71,16 @@ from dray.scheduler.store.mirror import Mirror
 __all__ = ["RESPONSE_TTL_S", "CommitLimits", "Committer", "Outcome", "WriteIntent"]
 
 RESPONSE_TTL_S: Final = 3_600  # a response can be found by its request id for at least this long
-_LEASE_REUSE_S: Final = 600.0  # new responses share one lease for this long, to save grants
+_LEASE_REUSE_PERIOD_S: Final = 600.0  # new responses share one lease for this long, to save grants
 _RESPONSE_BYTES_MAX: Final = 60_000  # a longer response is stored without its diffs
-_UNCHECKED_BYTES: Final = 8_388_608  # smaller writes skip the quota check
-_QUOTA_BYTES: Final = 2_147_483_648  # etcd's default; before 3.6 it does not report its quota
+_QUOTA_CHECK_BYTES_MIN: Final = 8_388_608  # smaller writes skip the quota check
+_ETCD_DEFAULT_QUOTA_BYTES: Final = (
+    2_147_483_648  # etcd's default; before 3.6 it does not report its quota
+)
 _QUOTA_FRACTION_MAX: Final = 0.85  # a large write must leave space for elections
-_SERVICES_BYTES_MAX: Final = 262_144  # a response that is still longer loses its services
+_RESPONSE_WITH_SERVICES_BYTES_MAX: Final = (
+    262_144  # a response that is still longer loses its services
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +148,7 @@ class Outcome:
 
 
 @dataclass(frozen=True, slots=True)
-class _Outdated:
+class _StaleSnapshot:
     """Another write was first: draft again from a snapshot of at least this revision."""
 
     revision: StoreRevision
@@ -168,14 +172,14 @@ class Committer:
         self._mirror = mirror
         self._clock = clock
         self._limits = limits
-        self._lease = LeaseId(0)
-        self._lease_ends_s = 0.0
+        self._response_lease_id = LeaseId(0)
+        self._lease_reuse_until_s = 0.0
         self._lease_lock = asyncio.Lock()
 
     async def write(
         self, intent: WriteIntent, draft_of: Callable[[Snapshot], Draft], *, is_large: bool = False
     ) -> Outcome:
-        """Carry out an intent once.
+        """Commit a write exactly once.
 
         Args:
             intent: The call.
@@ -198,35 +202,35 @@ class Committer:
                     raise
                 reading = await self._store.get(request_key(intent.request_id))
                 if reading.item is not None:
-                    return _earlier_outcome(intent, reading.item)
+                    return _outcome_from_stored_response(intent, reading.item)
                 known = reading.revision
-                if snapshot.revision >= known or not await self._wait_briefly_for(known):
+                if snapshot.revision >= known or not await self._try_wait_for_mirror(known):
                     raise
                 continue
             if draft.project in snapshot.pending:
-                await self._settle(draft.project, snapshot)
+                await self._finish_pending_change(draft.project, snapshot)
                 continue
             outcome = await self._commit(intent, draft)
-            if not isinstance(outcome, _Outdated):
+            if not isinstance(outcome, _StaleSnapshot):
                 return outcome
-            await self._catch_up(outcome.revision)
+            await self._wait_for_mirror(outcome.revision)
         raise RevisionConflict(
             f"{self._limits.attempts_max} other writes came first", retryable=True, hint="try again"
         )
 
     # --- inside ---
 
-    async def _settle(self, project: str, snapshot: Snapshot) -> None:
+    async def _finish_pending_change(self, project: str, snapshot: Snapshot) -> None:
         """Finish another writer's change of a project, and wait until the mirror shows that."""
         revision = await finish_staged_change(self._store, project)
         if revision is not None:
-            await self._catch_up(revision)
+            await self._wait_for_mirror(revision)
         elif self._mirror.snapshot.revision == snapshot.revision:  # that writer was faster
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._limits.refusal_s):
                     await self._mirror.wait_changed(snapshot.revision)
 
-    async def _commit(self, intent: WriteIntent, draft: Draft) -> Outcome | _Outdated:
+    async def _commit(self, intent: WriteIntent, draft: Draft) -> Outcome | _StaleSnapshot:
         """Store a draft and its response in one transaction."""
         record = RequestRecord(
             intent.request_id,
@@ -242,30 +246,30 @@ class Committer:
         if draft.ahead or draft.claims or draft.staged:
             if (earlier := await self._find_earlier_outcome(intent)) is not None:
                 return earlier
-            pending = await self._store_ahead(draft)
-            if isinstance(pending, _Outdated):
+            pending = await self._store_prerequisites(draft)
+            if isinstance(pending, _StaleSnapshot):
                 return pending
             operations += (pending,) if pending else ()
         txn = Txn((is_new, *draft.compares), operations, applies_once=True)
         try:
             outcome = await self._store.commit(txn)
         except LeaseLost:
-            self._lease_ends_s = 0.0
-            return _Outdated(draft.after.revision)
+            self._lease_reuse_until_s = 0.0
+            return _StaleSnapshot(draft.after.revision)
         except AmbiguousWrite as error:
             return await self._resolve_ambiguous_write(intent, error)
         if isinstance(outcome, Committed):
             if draft.staged:  # already committed: if applying fails, the next writer finishes it
                 with contextlib.suppress(DrayError):
                     if (done := await finish_staged_change(self._store, draft.project)) is not None:
-                        await self._wait_briefly_for(done)
+                        await self._try_wait_for_mirror(done)
             return Outcome(draft.reply, outcome.revision)
         for item in outcome.current:
             if item.key == key:
-                return _earlier_outcome(intent, item)
-        return _outdated(draft, outcome)
+                return _outcome_from_stored_response(intent, item)
+        return _stale_snapshot_from_conflict(draft, outcome)
 
-    async def _store_ahead(self, draft: Draft) -> _Outdated | Put | None:
+    async def _store_prerequisites(self, draft: Draft) -> _StaleSnapshot | Put | None:
         """Store what must be there before a write, which changes nothing yet.
 
         Returns:
@@ -280,7 +284,7 @@ class Committer:
             await store_ahead(self._store, draft.ahead)
             conflict = await claim(self._store, draft.claims)
             if conflict is not None:
-                return _outdated(draft, conflict)
+                return _stale_snapshot_from_conflict(draft, conflict)
             if draft.staged:
                 change = await stage(self._store, RequestId(self._ids.new()), draft.staged)
                 pending = Put(pending_key(draft.project), encode(change))
@@ -304,10 +308,10 @@ class Committer:
             ResourceExhausted: It would.
         """
         size_bytes = sum(map(size_of, (*draft.ahead, *draft.staged, *draft.staged)))
-        if size_bytes < _UNCHECKED_BYTES:
+        if size_bytes < _QUOTA_CHECK_BYTES_MIN:
             return
         for member in (await self._store.status()).members:
-            quota_bytes = member.quota_bytes or max(_QUOTA_BYTES, member.size_bytes)
+            quota_bytes = member.quota_bytes or max(_ETCD_DEFAULT_QUOTA_BYTES, member.size_bytes)
             free_bytes = int(quota_bytes * _QUOTA_FRACTION_MAX) - member.size_in_use_bytes
             if member.healthy and size_bytes > free_bytes:
                 raise ResourceExhausted(
@@ -334,20 +338,20 @@ class Committer:
     async def _find_earlier_outcome(self, intent: WriteIntent) -> Outcome | None:
         """Return the outcome of the same call, if it was carried out before."""
         reading = await self._store.get(request_key(intent.request_id))
-        return None if reading.item is None else _earlier_outcome(intent, reading.item)
+        return None if reading.item is None else _outcome_from_stored_response(intent, reading.item)
 
     async def _response_lease(self) -> LeaseId:
         """Return a lease that outlives `RESPONSE_TTL_S`; many responses share one."""
-        if self._clock.monotonic_s() < self._lease_ends_s:
-            return self._lease
+        if self._clock.monotonic_s() < self._lease_reuse_until_s:
+            return self._response_lease_id
         async with self._lease_lock:
-            if self._clock.monotonic_s() >= self._lease_ends_s:
-                ttl_s = RESPONSE_TTL_S + int(_LEASE_REUSE_S) + 60
-                self._lease = await self._store.grant_lease(ttl_s)
-                self._lease_ends_s = self._clock.monotonic_s() + _LEASE_REUSE_S
-        return self._lease
+            if self._clock.monotonic_s() >= self._lease_reuse_until_s:
+                ttl_s = RESPONSE_TTL_S + int(_LEASE_REUSE_PERIOD_S) + 60
+                self._response_lease_id = await self._store.grant_lease(ttl_s)
+                self._lease_reuse_until_s = self._clock.monotonic_s() + _LEASE_REUSE_PERIOD_S
+        return self._response_lease_id
 
-    async def _wait_briefly_for(self, revision: StoreRevision) -> bool:
+    async def _try_wait_for_mirror(self, revision: StoreRevision) -> bool:
         """Wait briefly for the mirror to reach a revision; return whether it has."""
         try:
             async with asyncio.timeout(self._limits.refusal_s):
@@ -356,7 +360,7 @@ class Committer:
             return False
         return True
 
-    async def _catch_up(self, revision: StoreRevision) -> None:
+    async def _wait_for_mirror(self, revision: StoreRevision) -> None:
         """Wait for the mirror to reach a revision."""
         try:
             async with asyncio.timeout(self._limits.catch_up_s):
@@ -384,13 +388,13 @@ def _check_scheduler_versions(draft: Draft) -> None:
             )
 
 
-def _outdated(draft: Draft, conflict: Conflict) -> _Outdated:
+def _stale_snapshot_from_conflict(draft: Draft, conflict: Conflict) -> _StaleSnapshot:
     newest = max((item.mod_revision for item in conflict.current), default=StoreRevision(0))
     is_seen = newest <= draft.after.revision  # then a key that it compared is gone
-    return _Outdated(conflict.revision if is_seen else newest)
+    return _StaleSnapshot(conflict.revision if is_seen else newest)
 
 
-def _earlier_outcome(intent: WriteIntent, item: Item) -> Outcome:
+def _outcome_from_stored_response(intent: WriteIntent, item: Item) -> Outcome:
     record = decode_as(item, RequestRecord)
     if record.method != intent.method:
         raise AlreadyExists(
@@ -417,7 +421,7 @@ def _serialize_bounded(response: Message) -> bytes:
         for service in getattr(response, "services", ()):
             service.ClearField("changes")
         data = response.SerializeToString()
-    if len(data) > _SERVICES_BYTES_MAX:
+    if len(data) > _RESPONSE_WITH_SERVICES_BYTES_MAX:
         response.ClearField("services")
         data = response.SerializeToString()
     return data

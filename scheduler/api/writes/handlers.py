@@ -54,10 +54,10 @@ from dray.views import Orphan, RemoveOrphansResponse, RunOptions
 
 __all__ = ["WriteHandlers", "request_id_of"]
 
-_CONTENTS_ATTEMPTS_MAX: Final = 5
+_CONTENT_CONFLICT_ATTEMPTS_MAX: Final = 5
 _INLINE_SERVICES_MAX: Final = 100  # drafted on the event loop, in about 20 ms
 _INLINE_QUOTA_SERVICES_MAX: Final = 10_000  # summed on the event loop, in about 10 ms
-_ACTIONS_MAX: Final = 10_000  # of a reply to a dry run
+_DRY_RUN_ACTIONS_MAX: Final = 10_000  # of a reply to a dry run
 _READ_YOUR_WRITE_TIMEOUT_S: Final = 2.0  # wait for the mirror to show a write
 _DraftMaker: TypeAlias = Callable[[Snapshot, WriteContext], Draft]
 
@@ -77,12 +77,12 @@ class WriteHandlers:
         previews: Previews,
         calls: RpcMiddleware,
     ) -> None:
-        """Write through `commits`; plan without writing by `previews`."""
+        """Store the dependencies; `commits` writes, and `previews` plans dry runs."""
         self._previews = previews
-        self._calls = calls
+        self._middleware = calls
         self._environment = environment
         self._states = states
-        self._commits = commits
+        self._committer = commits
         self._contents = Contents(environment)
 
     # --- projects ---
@@ -109,12 +109,12 @@ class WriteHandlers:
         """
         has_templates = any(config.template_driver for config in spec.configs)
         has_templates |= any(secret.template_driver for secret in spec.secrets)
-        is_large = has_templates or self._is_large(spec.name, spec.services)
+        is_large = has_templates or self._needs_thread(spec.name, spec.services)
         if is_large and not request.is_partial:
             await asyncio.to_thread(check_project, spec)
         elif not request.is_partial:  # else it is checked with the rest of the project
             check_project(spec)
-        for _ in range(_CONTENTS_ATTEMPTS_MAX):
+        for _ in range(_CONTENT_CONFLICT_ATTEMPTS_MAX):
             try:
                 return await self._apply(request, spec, intent, is_large=is_large)
             except _ContentsChangedError:
@@ -132,7 +132,7 @@ class WriteHandlers:
         is_large: bool,
     ) -> HandlerResult:
         """Store the contents that are new, then the project that refers to them."""
-        before = _contents_in(self._environment.mirror.snapshot, spec.name)
+        before = _content_refs_of(self._environment.mirror.snapshot, spec.name)
         contents = plan_contents(
             spec,
             {login.registry: login.auth for login in request.registry_credentials},
@@ -156,7 +156,7 @@ class WriteHandlers:
                 key in snapshot.contents or stored_at > snapshot.revision
                 for key, stored_at in stored.items()
             )
-            if _contents_in(snapshot, spec.name) != before or not is_kept:
+            if _content_refs_of(snapshot, spec.name) != before or not is_kept:
                 raise _ContentsChangedError("the project's contents have changed")
             return projects.apply_project(snapshot, wanted, call)
 
@@ -175,7 +175,7 @@ class WriteHandlers:
                 snapshot, request.project, call, remove_volumes=request.remove_volumes, tasks=tasks
             )
 
-        return await self.carry_out(request, draft, is_large=self._is_large(request.project))
+        return await self.carry_out(request, draft, is_large=self._needs_thread(request.project))
 
     async def scale_services(self, request: cluster_pb2.ScaleServicesRequest) -> HandlerResult:
         """Change the number of replicas of services."""
@@ -188,9 +188,9 @@ class WriteHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.scale_services(snapshot, request.project, replicas, call)
 
-        answer = await self.carry_out(request, draft, is_large=len(replicas) > _INLINE_SERVICES_MAX)
-        notes = scale_notes(answer.state.snapshot, request.project, replicas)
-        return dataclasses.replace(answer, warnings=(*answer.warnings, *notes))
+        result = await self.carry_out(request, draft, is_large=len(replicas) > _INLINE_SERVICES_MAX)
+        notes = scale_notes(result.state.snapshot, request.project, replicas)
+        return dataclasses.replace(result, warnings=(*result.warnings, *notes))
 
     async def restart_services(self, request: cluster_pb2.RestartServicesRequest) -> HandlerResult:
         """Replace all tasks of services by new ones of the same spec."""
@@ -199,7 +199,7 @@ class WriteHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.restart_services(snapshot, request.project, services, call)
 
-        return await self.carry_out(request, draft, is_large=self._is_large(request.project))
+        return await self.carry_out(request, draft, is_large=self._needs_thread(request.project))
 
     async def run_service(self, request: cluster_pb2.RunServiceRequest) -> HandlerResult:
         """Start a run of a job, or a one-off run of a service."""
@@ -247,15 +247,15 @@ class WriteHandlers:
 
     async def update_node(self, request: cluster_pb2.UpdateNodeRequest) -> HandlerResult:
         """Change a node's labels, taints or availability."""
-        change = _node_change(request)
+        change = _parse_node_change(request)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return nodes.update_node(snapshot, request.node, change, call)
 
-        answer = await self.carry_out(request, draft)
-        state = answer.state
+        result = await self.carry_out(request, draft)
+        state = result.state
         node = state.node(find_node(state.snapshot, request.node))
-        return dataclasses.replace(answer, reply=dataclasses.replace(answer.reply, node=node))
+        return dataclasses.replace(result, reply=dataclasses.replace(result.reply, node=node))
 
     async def move_volume(self, request: cluster_pb2.MoveVolumeRequest) -> HandlerResult:
         """Record that a volume's data is now on another node."""
@@ -279,9 +279,9 @@ class WriteHandlers:
             nodes = memory.observed.nodes
             return recover_volume(snapshot, nodes, project, request.volume, request.node, call)
 
-        answer = await self.carry_out(request, draft, is_large=True)  # it looks at all tasks
-        notes = recovery_notes(answer.state.snapshot, memory.observed.nodes, project)
-        return dataclasses.replace(answer, warnings=(*answer.warnings, *notes))
+        result = await self.carry_out(request, draft, is_large=True)  # it looks at all tasks
+        notes = recovery_notes(result.state.snapshot, memory.observed.nodes, project)
+        return dataclasses.replace(result, warnings=(*result.warnings, *notes))
 
     async def remove_node(self, request: cluster_pb2.RemoveNodeRequest) -> HandlerResult:
         """Remove a node permanently."""
@@ -300,10 +300,10 @@ class WriteHandlers:
                 random_bytes=self._environment.random_bytes,
             )
 
-        await self._remove_member(request, draft)
+        await self._remove_etcd_member(request, draft)
         return await self.carry_out(request, draft)
 
-    async def _remove_member(
+    async def _remove_etcd_member(
         self, request: cluster_pb2.RemoveNodeRequest, draft_of: _DraftMaker
     ) -> None:
         """Remove a manager's etcd member before its node, since etcd may refuse that."""
@@ -327,17 +327,17 @@ class WriteHandlers:
                 "only the leader knows orphans, and there is none", hint="try again in a moment"
             )
         only = find_node(state.snapshot, request.node).node_id if request.node else None
-        wanted = {_task_id(raw) for raw in request.task_ids}
-        ended: list[Orphan] = []
+        wanted = {_parse_task_id(raw) for raw in request.task_ids}
+        removed: list[Orphan] = []
         for node_id, orphans in sorted(state.memory.orphans.items()):
             chosen = [orphan for orphan in orphans if not wanted or orphan.task_id in wanted]
             if not chosen or (only is not None and node_id != only):
                 continue
-            ended += chosen
+            removed += chosen
             if not request.write.dry_run:
                 ids = tuple(orphan.task_id for orphan in chosen)
                 await self._environment.leadership.remove_orphans(node_id, ids)
-        return HandlerResult(RemoveOrphansResponse(orphans=tuple(ended)), state)
+        return HandlerResult(RemoveOrphansResponse(orphans=tuple(removed)), state)
 
     async def rotate_gossip_key(self, request: cluster_pb2.RotateGossipKeyRequest) -> HandlerResult:
         """Replace the primary key of gossip by a new one."""
@@ -356,7 +356,7 @@ class WriteHandlers:
 
         return await self.carry_out(request, draft)
 
-    # --- from draft to answer ---
+    # --- from draft to response ---
 
     async def carry_out(
         self,
@@ -374,7 +374,7 @@ class WriteHandlers:
             intent: What makes the call one that may be repeated; None: the request as it is.
             is_large: Draft in a thread: the event loop also answers nodes' pings.
         """
-        state = await with_leader_reports(self._calls, self._states.current(), request)
+        state = await with_leader_reports(self._middleware, self._states.current(), request)
         call = self._call(request, state)
 
         def draft(snapshot: Snapshot) -> Draft:
@@ -384,7 +384,9 @@ class WriteHandlers:
         if request.write.dry_run:
             return await self._dry_run(draft, is_large=is_large)
         intent = intent or WriteIntent.of(call.request_id, request)
-        return await self._build_result(await self._commits.write(intent, draft, is_large=is_large))
+        return await self._build_result(
+            await self._committer.write(intent, draft, is_large=is_large)
+        )
 
     def _call(self, request: Any, state: State) -> WriteContext:
         """Return the context that a write is drafted with."""
@@ -421,11 +423,11 @@ class WriteHandlers:
         if "actions" not in fields:
             return HandlerResult(draft.reply, after)
         planned = await self._previews.of(state.memory, draft.after)
-        updates: dict[str, Any] = {"actions": planned.actions[:_ACTIONS_MAX]}
+        updates: dict[str, Any] = {"actions": planned.actions[:_DRY_RUN_ACTIONS_MAX]}
         if "unplaced" in fields:
-            updates["unplaced"] = planned.unplaced[:_ACTIONS_MAX]
+            updates["unplaced"] = planned.unplaced[:_DRY_RUN_ACTIONS_MAX]
         warnings = planned.warnings
-        if (more := len(planned.actions) - _ACTIONS_MAX) > 0:
+        if (more := len(planned.actions) - _DRY_RUN_ACTIONS_MAX) > 0:
             warnings = (f"{more} further tasks would change, which are not listed", *warnings)
         return HandlerResult(dataclasses.replace(draft.reply, **updates), after, warnings)
 
@@ -448,7 +450,7 @@ class WriteHandlers:
         except TimeoutError:
             return
 
-    def _is_large(self, project: str, asked: Sequence[ServiceSpec] = ()) -> bool:
+    def _needs_thread(self, project: str, asked: Sequence[ServiceSpec] = ()) -> bool:
         """Return whether a project's write should be drafted in a thread.
 
         Args:
@@ -482,12 +484,12 @@ def request_id_of(options: types_pb2.WriteOptions) -> RequestId:
     return RequestId(id_text(options.request_id))
 
 
-def _contents_in(snapshot: Snapshot, project: str) -> tuple[ContentRef, ...]:
+def _content_refs_of(snapshot: Snapshot, project: str) -> tuple[ContentRef, ...]:
     record = snapshot.projects.get(project)
     return record.contents if record else ()
 
 
-def _node_change(request: cluster_pb2.UpdateNodeRequest) -> nodes.NodeChange:
+def _parse_node_change(request: cluster_pb2.UpdateNodeRequest) -> nodes.NodeChange:
     availability = None
     if request.HasField("availability"):
         try:
@@ -507,7 +509,7 @@ def _node_change(request: cluster_pb2.UpdateNodeRequest) -> nodes.NodeChange:
     )
 
 
-def _task_id(raw: bytes) -> TaskId:
+def _parse_task_id(raw: bytes) -> TaskId:
     if len(raw) != ID_BYTES:
         raise InvalidRequest("a task id must have 16 bytes", context={"field": "task_ids"})
     return TaskId(id_text(raw))

@@ -24,7 +24,7 @@ __all__ = ["with_leader_reports"]
 
 TIMEOUT_S: Final = 1.0  # added to a write while the leader hangs
 TASKS_MAX: Final = 500  # of a project: one page, decoded on the event loop
-_REVISING: Final = (
+_REVISION_CREATING_REQUESTS: Final = (
     cluster_pb2.ApplyProjectRequest,
     cluster_pb2.RestartServicesRequest,
     cluster_pb2.RevertProjectRequest,
@@ -35,7 +35,7 @@ _REVISING: Final = (
 
 async def with_leader_reports(calls: RpcMiddleware, state: State, request: Any) -> State:
     """Return `state` with the reports of the request's project, if the write needs them."""
-    if state.memory is not None or not isinstance(request, _REVISING):
+    if state.memory is not None or not isinstance(request, _REVISION_CREATING_REQUESTS):
         return state
     project = project_of(request)
     keys = state.keys_of(project) if project else ()

@@ -42,9 +42,11 @@ __all__ = [
     "register_new_node",
 ]
 
-_OPERATOR_RETRY_S: Final = 30.0  # retry delay of a node that waits for an operator
-_JOIN_RETRY_S: Final = 5.0  # retry delay after a join that this scheduler may not have seen yet
-_ABSENT: Final = StoreRevision(0)
+_RETRY_DELAY_FOR_OPERATOR_S: Final = 30.0  # retry delay of a node that waits for an operator
+_RETRY_DELAY_AFTER_JOIN_S: Final = (
+    5.0  # retry delay after a join that this scheduler may not have seen yet
+)
+_ABSENT_KEY_REVISION: Final = StoreRevision(0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,14 +101,14 @@ def check_hello(hello: Hello, cluster: ClusterRecord, epoch: Epoch, version: str
             RefusedReason.TOO_OLD,
             f"{name} has dray {hello.node.version}, the cluster needs {cluster.min_version}: "
             "upgrade the node",
-            _OPERATOR_RETRY_S,
+            _RETRY_DELAY_FOR_OPERATOR_S,
         )
     if _parse_version(version) < _parse_version(hello.min_version):
         return Refused(
             RefusedReason.LEADER_TOO_OLD,
             f"the leader has dray {version}, {name} needs {hello.min_version}: "
             "upgrade the schedulers",
-            _OPERATOR_RETRY_S,
+            _RETRY_DELAY_FOR_OPERATOR_S,
         )
     return None
 
@@ -152,21 +154,21 @@ def find_or_register(
             RefusedReason.REMOVED,
             f"{info.name} ({info.node_id}) was removed from this cluster, and stops what it "
             f"runs; {remedy} a new node",
-            _OPERATOR_RETRY_S,
+            _RETRY_DELAY_FOR_OPERATOR_S,
         )
     if not hello.is_new:  # the store is older than the node, which may run the only copy
         return Refused(
             RefusedReason.NOT_REGISTERED,
             f"{info.name} ({info.node_id}) is not registered in this cluster, whose store was "
             "restored or is another one; empty its data folder to join as a new node",
-            _OPERATOR_RETRY_S,
+            _RETRY_DELAY_FOR_OPERATOR_S,
         )
     if has_authority and snapshot.nodes:
         return Refused(
             RefusedReason.NOT_REGISTERED,
             f"{info.name} ({info.node_id}) has not joined this cluster, or was removed from it: "
             "`dray join ADDRESS --token …`",
-            _JOIN_RETRY_S,
+            _RETRY_DELAY_AFTER_JOIN_S,
         )
     return register_new_node(
         snapshot, info.node_id, info.name, now_unix_s, labels=info.labels, taken=taken
@@ -187,14 +189,14 @@ def register_new_node(
     try:
         check_label(name, "node")
     except InvalidRequest as error:
-        return Refused(RefusedReason.PROTOCOL, str(error), _OPERATOR_RETRY_S)
+        return Refused(RefusedReason.PROTOCOL, str(error), _RETRY_DELAY_FOR_OPERATOR_S)
     owner = snapshot.node_names.get(name)
     if owner is not None:
         return Refused(
             RefusedReason.NAME_TAKEN,
             f"the name {name} belongs to node {owner}: choose another --name, or remove that "
             "node first",
-            _OPERATOR_RETRY_S,
+            _RETRY_DELAY_FOR_OPERATOR_S,
         )
     numbers = range(subnet_count(cluster))
     free = next((n for n in numbers if n not in snapshot.subnets and n not in taken), None)
@@ -203,7 +205,7 @@ def register_new_node(
         return Refused(
             RefusedReason.CLUSTER_FULL,
             f"the cluster has room for {limit} nodes: remove nodes that are gone for good",
-            _OPERATOR_RETRY_S,
+            _RETRY_DELAY_FOR_OPERATOR_S,
         )
     record = NodeRecord(
         node_id,
@@ -219,7 +221,9 @@ def register_new_node(
         Put(node_name_key(name), encode(node_id)),
         Put(subnet_key(free), encode(node_id)),
     )
-    compares = tuple(Compare(put.key, CompareField.CREATE_REVISION, _ABSENT) for put in puts)
+    compares = tuple(
+        Compare(put.key, CompareField.CREATE_REVISION, _ABSENT_KEY_REVISION) for put in puts
+    )
     return Registration(record, Txn(compares, puts), free)
 
 

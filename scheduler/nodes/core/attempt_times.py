@@ -33,9 +33,11 @@ def to_leader_clock(
     """
     if not (said.since_unix_s or said.started_unix_s or said.next_attempt_unix_s):
         return said
-    kept = last if last is not None and last.attempt == said.attempt else _EMPTY_REPORT
-    kept_since, kept_due = (
-        (kept.since_unix_s, kept.next_attempt_unix_s) if kept.state is said.state else (0.0, 0.0)
+    previous = last if last is not None and last.attempt == said.attempt else _EMPTY_REPORT
+    previous_since, previous_due = (
+        (previous.since_unix_s, previous.next_attempt_unix_s)
+        if previous.state is said.state
+        else (0.0, 0.0)
     )
 
     def own(told_unix_s: float, kept_unix_s: float) -> float:
@@ -46,11 +48,11 @@ def to_leader_clock(
     due_unix_s = said.next_attempt_unix_s
     if due_unix_s:
         wait_s = max(0.0, due_unix_s - sent_unix_s) if sent_unix_s else 0.0
-        due_unix_s = kept_due or now_unix_s + wait_s
+        due_unix_s = previous_due or now_unix_s + wait_s
     return replace(
         said,
-        since_unix_s=own(said.since_unix_s, kept_since),
-        started_unix_s=own(said.started_unix_s, kept.started_unix_s),
+        since_unix_s=own(said.since_unix_s, previous_since),
+        started_unix_s=own(said.started_unix_s, previous.started_unix_s),
         next_attempt_unix_s=due_unix_s,
     )
 

@@ -146,7 +146,7 @@ def find_mass_loss(
         registered: Number of nodes in the cluster.
         now_s: The leader's monotonic clock.
     """
-    many = max(2, min(MASS_LOSS_NODES, math.ceil(registered / 3)))
+    threshold = max(2, min(MASS_LOSS_NODES, math.ceil(registered / 3)))
     times = sorted(silent_since_s.values())
 
     def count_near(at_s: float) -> int:
@@ -156,7 +156,7 @@ def find_mass_loss(
     return frozenset(
         node_id
         for node_id, at_s in silent_since_s.items()
-        if now_s - at_s < MASS_LOSS_HOLD_S and count_near(at_s) >= many
+        if now_s - at_s < MASS_LOSS_HOLD_S and count_near(at_s) >= threshold
     )
 
 
@@ -191,7 +191,7 @@ def node_condition(stream: Stream, evidence: Evidence, now_s: float) -> NodeCond
         return NodeCondition.DOWN if is_over else NodeCondition.AGENT_DOWN
     if evidence.is_one_of_many:
         return NodeCondition.UNKNOWN
-    return _judge_silence(stream, evidence, now_s)
+    return _condition_of_silent_node(stream, evidence, now_s)
 
 
 def _witnesses_needed(evidence: Evidence) -> int:
@@ -200,9 +200,9 @@ def _witnesses_needed(evidence: Evidence) -> int:
 
 def _is_isolated(evidence: Evidence, now_s: float) -> bool:
     """Return whether enough peers have not reached a node with a live stream for long enough."""
-    heard = sum(finding.reach is ReachKind.ANSWERED for finding in evidence.findings)
-    missed = _count_since(_failed_probes(evidence.findings), now_s - ISOLATED_AFTER_S)
-    return missed >= max(1, _witnesses_needed(evidence)) and missed > heard
+    reached = sum(finding.reach is ReachKind.ANSWERED for finding in evidence.findings)
+    missed = _count_findings_older_than(_failed_probes(evidence.findings), now_s - ISOLATED_AFTER_S)
+    return missed >= max(1, _witnesses_needed(evidence)) and missed > reached
 
 
 def _may_leader_be_cut_off(evidence: Evidence, now_s: float) -> bool:
@@ -224,17 +224,17 @@ def _has_timed_out(
     )  # nobody reaches the daemon
 
 
-def _judge_silence(stream: Stream, evidence: Evidence, now_s: float) -> NodeCondition:
+def _condition_of_silent_node(stream: Stream, evidence: Evidence, now_s: float) -> NodeCondition:
     """Judge silence: it takes enough witnesses, and one that has heard from the node before."""
-    has_met = any(finding.has_met for finding in evidence.findings)
+    has_had_contact = any(finding.has_met for finding in evidence.findings)
     is_enough = len(evidence.findings) >= min(SILENT_WITNESSES_NEEDED, evidence.reporters)
     if evidence.is_lossy:
         is_enough &= now_s - stream.since_s >= LOSSY_HOLD_S * (
             SILENT_WITNESSES_NEEDED - evidence.reporters
         )
-    if is_enough and (has_met or stream.kind is StreamKind.LOST):
+    if is_enough and (has_had_contact or stream.kind is StreamKind.LOST):
         return NodeCondition.DOWN
-    is_unseen = stream.kind is StreamKind.NONE and not has_met
+    is_unseen = stream.kind is StreamKind.NONE and not has_had_contact
     has_waited = (
         evidence.half_since_s is not None and now_s - evidence.half_since_s >= ABSENT_AFTER_S
     )
@@ -245,5 +245,5 @@ def _failed_probes(findings: Iterable[ProbeFinding]) -> Iterable[ProbeFinding]:
     return (finding for finding in findings if finding.reach is not ReachKind.ANSWERED)
 
 
-def _count_since(findings: Iterable[ProbeFinding], latest_s: float) -> int:
+def _count_findings_older_than(findings: Iterable[ProbeFinding], latest_s: float) -> int:
     return sum(finding.since_s <= latest_s for finding in findings)

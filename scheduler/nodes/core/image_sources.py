@@ -48,7 +48,7 @@ def image_sources(
     assignment = snapshot.assignments.get(node_id)
     tasks = assignment.tasks if assignment is not None else ()
     task = next((task for task in tasks if task.task_id == task_id), None)
-    spec = None if task is None else _spec_of(snapshot, task)
+    spec = None if task is None else _effective_spec_of(snapshot, task)
     if task is None or spec is None or node_id not in connected:
         raise PermissionDenied(f"node {node_id} has no task {task_id}")
     image, node_platform = spec.pinned_image, connected[node_id]
@@ -67,7 +67,7 @@ def image_sources(
                 report = attempts.get(other.task_id)
                 if other.slot.project != task.slot.project or not (report and report.image_digest):
                     continue
-                other_spec = _spec_of(snapshot, other)
+                other_spec = _effective_spec_of(snapshot, other)
                 if other_spec is not None and other_spec.pinned_image.reference == image.reference:
                     yield peer, ImageLookup(image.reference, report.image_digest, platform)
                     break
@@ -96,7 +96,7 @@ def _belongs_to_project(snapshot: Snapshot, project: str, reference: str) -> boo
     return repository_of(reference) not in map(repository_of, others)
 
 
-def _spec_of(snapshot: Snapshot, task: TaskAssignment) -> ServiceSpec | None:
+def _effective_spec_of(snapshot: Snapshot, task: TaskAssignment) -> ServiceSpec | None:
     """Return a task's service as its node has it: the newest revision, if that keeps the task."""
     key = task.slot.service_key
     record = snapshot.service_revision(key, task.service_revision)

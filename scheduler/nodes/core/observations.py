@@ -106,7 +106,7 @@ class ConditionChange:
 
 
 @dataclass(slots=True)
-class _Node:
+class _NodeState:
     """What is known about one node in this term."""
 
     stream: Stream
@@ -153,7 +153,9 @@ class _Node:
                 is_leaving=self.is_leaving,
                 has_all_attempts=self.has_all,
                 volumes=frozenset(self.volumes),
-                volume_keys={name: (each.project, each.key) for name, each in self.volumes.items()},
+                volume_keys={
+                    name: (volume.project, volume.key) for name, volume in self.volumes.items()
+                },
                 has_all_volumes=self.has_all_volumes,
                 unread=self.unread,
                 refused=self.refused,
@@ -183,37 +185,37 @@ class Observations:
                 them holds back.
         """
         self.traffic = Traffic()
-        self._started_s = started_s
-        self._expected = frozenset(expected)
-        self._nodes: dict[NodeId, _Node] = {}
-        self._up: set[NodeId] = set()
+        self._term_started_s = started_s
+        self._expected_nodes = frozenset(expected)
+        self._nodes: dict[NodeId, _NodeState] = {}
+        self._connected_nodes: set[NodeId] = set()
         # Nodes that are ready, connected and reached by all peers: normally all of them. Any event
         # removes a node from this set, so that `judge` only examines the others.
-        self._settled: set[NodeId] = set()
+        self._stable_nodes: set[NodeId] = set()
         self._attempts: ShardedMap[TaskId, AttemptReport] = ShardedMap()
         self._usage: ShardedMap[TaskId, TaskUsage] = ShardedMap()
-        self._earlier: dict[TaskId, tuple[AttemptReport, ...]] = {}
-        self._findings: dict[NodeId, dict[NodeId, ProbeFinding]] = {}
-        self._failing_reporters: dict[
+        self._earlier_attempts: dict[TaskId, tuple[AttemptReport, ...]] = {}
+        self._findings_by_target: dict[NodeId, dict[NodeId, ProbeFinding]] = {}
+        self._failed_probers_by_target: dict[
             NodeId, set[NodeId]
         ] = {}  # by target: the reporters that do not reach it
         self._lease_requested_at_s: dict[NodeId, float] = {}  # by node with singletons
-        self._clones: dict[NodeId, float] = {}  # when each node's clone last connected
-        self._clock_steps = 0
+        self._clone_seen_unix_s: dict[NodeId, float] = {}  # when each node's clone last connected
+        self._clock_step_count = 0
         self._is_clock_set_back = False
-        self._may_judge = False
+        self._is_warmup_over = False
         self._false_alarm_at_s = -math.inf
-        self._few_since_s: float | None = None
-        self._half_since_s: float | None = None
+        self._few_reporters_since_s: float | None = None
+        self._half_connected_since_s: float | None = None
 
     # ---- streams
 
     def connected(self, hello: Hello, now_s: float) -> None:
         """Record a node's new stream; a new incarnation must report everything again."""
-        node = self._node(hello.node.node_id)
+        node = self._get_or_add_node(hello.node.node_id)
         if hello.node.life != node.life:
             node.clone, node.has_all, node.refused = None, False, ""
-        self._note_up(hello.node.node_id, node, now_s)
+        self._mark_connected(hello.node.node_id, node, now_s)
         node.life, node.info = hello.node.life, hello.node
         node.unread = ""
         node.goodbye = None
@@ -223,30 +225,30 @@ class Observations:
 
     def lost(self, node_id: NodeId, now_s: float) -> None:
         """Note that a node's stream ended, as its goodbye said, or does not answer."""
-        node = self._node(node_id)
+        node = self._get_or_add_node(node_id)
         if node.stream.kind is not StreamKind.UP:
             return
         goodbye = node.goodbye or _NO_GOODBYE
         node.stream = Stream(_STREAM_KIND_AFTER_GOODBYE[goodbye.kind], now_s)
-        self._up.discard(node_id)
-        self._unsettle(node_id, now_s)
+        self._connected_nodes.discard(node_id)
+        self._mark_unstable(node_id, now_s)
 
     def answered(self, node_id: NodeId, now_s: float) -> None:
         """Note a message on a stream that was considered lost: it is up again."""
-        node = self._node(node_id)
+        node = self._get_or_add_node(node_id)
         if node.stream.kind is StreamKind.LOST:
-            self._note_up(node_id, node, now_s)
+            self._mark_connected(node_id, node, now_s)
 
     def is_up(self, node_id: NodeId) -> bool:
         """Return whether a node's stream is up."""
-        return node_id in self._up
+        return node_id in self._connected_nodes
 
     def leaving(self) -> list[NodeId]:
         """Return the connected nodes that announced that they leave permanently, sorted by id."""
         return sorted(
             node_id
             for node_id, node in self._nodes.items()
-            if node.is_leaving and node_id in self._up
+            if node.is_leaving and node_id in self._connected_nodes
         )
 
     def has_all(self, node_id: NodeId) -> bool:
@@ -266,23 +268,23 @@ class Observations:
 
     def note_clone(self, node_id: NodeId, message: str, now_unix_s: float) -> None:
         """Record a fault for a node whose id another daemon uses, while that keeps connecting."""
-        node = self._node(node_id)
-        self._clones[node_id] = now_unix_s
+        node = self._get_or_add_node(node_id)
+        self._clone_seen_unix_s[node_id] = now_unix_s
         if node.clone is None:
             node.seen = None
             node.clone = Fault(FaultKind.CLONE, now_unix_s, message)
 
     def forget_clones(self, now_unix_s: float) -> None:
         """Clear the faults of nodes whose clone has not connected for `CLONE_FAULT_TTL_S`."""
-        for node_id, called_unix_s in tuple(self._clones.items()):
+        for node_id, called_unix_s in tuple(self._clone_seen_unix_s.items()):
             if abs(now_unix_s - called_unix_s) >= CLONE_FAULT_TTL_S:
-                del self._clones[node_id]
+                del self._clone_seen_unix_s[node_id]
                 if (node := self._nodes.get(node_id)) is not None:
                     node.clone, node.seen = None, None
 
     def shift_clock(self, step_s: float) -> None:
         """Keep all ages as they are: the leader's wall clock was set forward by `step_s`."""
-        self._clock_steps += 1
+        self._clock_step_count += 1
         self._is_clock_set_back = step_s < 0
         for node in self._nodes.values():
             node.since_unix_s = shift_time(node.since_unix_s, step_s)
@@ -291,9 +293,9 @@ class Observations:
             node.seen = None
         for task_id, report in self._attempts.view().items():
             self._attempts.put(task_id, shift_times(report, step_s))
-        self._earlier = {
+        self._earlier_attempts = {
             task_id: tuple(shift_times(report, step_s) for report in reports)
-            for task_id, reports in self._earlier.items()
+            for task_id, reports in self._earlier_attempts.items()
         }
 
     def note_unreadable_report(self, node_id: NodeId, reason: str) -> bool:
@@ -301,7 +303,7 @@ class Observations:
 
         Earlier reports stay as they were. The note is kept until the node's next stream.
         """
-        node = self._node(node_id)
+        node = self._get_or_add_node(node_id)
         is_first = not node.unread
         if is_first:
             node.unread, node.seen = reason, None
@@ -309,19 +311,19 @@ class Observations:
 
     def granted(self, node_id: NodeId, asked_at_s: float) -> None:
         """Record that a node got singleton leases, for a request received at `asked_at_s`."""
-        self._node(node_id).granted_at_s = asked_at_s
+        self._get_or_add_node(node_id).granted_at_s = asked_at_s
 
     def forget(self, node_id: NodeId) -> None:
         """Forget a node that was removed from the registry."""
         node = self._nodes.pop(node_id, None)
         self._lease_requested_at_s.pop(node_id, None)
-        self._up.discard(node_id)
-        self._settled.discard(node_id)
+        self._connected_nodes.discard(node_id)
+        self._stable_nodes.discard(node_id)
         for task_id in node.tasks if node else ():
             self._drop_attempt(task_id)
         self.traffic.forget(node_id)
-        self._findings.pop(node_id, None)
-        self._failing_reporters.pop(node_id, None)
+        self._findings_by_target.pop(node_id, None)
+        self._failed_probers_by_target.pop(node_id, None)
         self._forget_reporter(node_id)
 
     # ---- reports
@@ -338,7 +340,7 @@ class Observations:
         Returns:
             Whether a round should be made: tasks, faults, volumes or capacity have changed.
         """
-        node = self._node(node_id)
+        node = self._get_or_add_node(node_id)
         if not isinstance(message, EvidenceReport | GrantRequest | RequestReport):
             node.seen = None
         match message:
@@ -363,7 +365,7 @@ class Observations:
                 node.goodbye = message
                 return True
             case AssignmentResult():
-                return self._apply_result(node, message)
+                return self._apply_assignment_result(node, message)
             case OrphanReport():
                 node.orphans = message.orphans
                 return False
@@ -384,7 +386,7 @@ class Observations:
         """
         missed = {
             node_id
-            for node_id in self._failing_reporters
+            for node_id in self._failed_probers_by_target
             if any(
                 finding.reach is not ReachKind.ANSWERED
                 for finding in self._current_findings(node_id)
@@ -409,7 +411,7 @@ class Observations:
         """
         missed = [
             node_id
-            for node_id in self._failing_reporters
+            for node_id in self._failed_probers_by_target
             if node_id in self._nodes and self._nodes[node_id].condition is not NodeCondition.DOWN
         ]
         if len(missed) > SILENT_NODES_MAX:
@@ -418,7 +420,8 @@ class Observations:
             node_id
             for node_id in missed
             if self._is_silent(
-                node_id, max(1, min(WITNESSES_NEEDED, len(self._up) - self.is_up(node_id)))
+                node_id,
+                max(1, min(WITNESSES_NEEDED, len(self._connected_nodes) - self.is_up(node_id))),
             )
         )
 
@@ -432,13 +435,15 @@ class Observations:
         self._update_timers(known, now_s)
         lost_together = find_mass_loss(self._silent_since(known), len(known), now_s)
         changes = []
-        for node_id in sorted(known - self._settled):
-            node = self._node(node_id)
-            after = self._judge_node(node_id, node, now_s, is_one_of_many=node_id in lost_together)
+        for node_id in sorted(known - self._stable_nodes):
+            node = self._get_or_add_node(node_id)
+            after = self._compute_condition(
+                node_id, node, now_s, is_one_of_many=node_id in lost_together
+            )
             if after is NodeCondition.READY:
                 node.ready_at_s = now_s
-                if node_id not in self._failing_reporters:
-                    self._settled.add(node_id)
+                if node_id not in self._failed_probers_by_target:
+                    self._stable_nodes.add(node_id)
             if after is not node.condition:
                 changes.append(ConditionChange(node_id, node.condition, after))
                 node.condition, node.since_unix_s, node.seen = after, now_unix_s, None
@@ -451,21 +456,25 @@ class Observations:
 
         They are unreachable, and any lease from this or an earlier term has run out.
         """
-        lapsed = []
-        for node_id in sorted(frozenset(registered) - self._settled - self._up):
-            node = self._node(node_id)
-            expires_at_s = max(node.granted_at_s, self._started_s) + SINGLETON_MARGIN_S
+        expired = []
+        for node_id in sorted(frozenset(registered) - self._stable_nodes - self._connected_nodes):
+            node = self._get_or_add_node(node_id)
+            expires_at_s = max(node.granted_at_s, self._term_started_s) + SINGLETON_MARGIN_S
             expires_at_s = max(expires_at_s, node.stream.since_s + RECONNECT_GRACE_S)
             if not node.lapses_unix_s:
                 node.lapses_unix_s, node.seen = now_unix_s + expires_at_s - now_s, None
             if now_s >= expires_at_s and not node.has_lapsed:
                 node.has_lapsed, node.seen = True, None
-                lapsed.append(node_id)
-        return lapsed
+                expired.append(node_id)
+        return expired
 
     def is_stable(self, registered: frozenset[NodeId]) -> bool:
         """Return whether time alone changes nothing: every node is ready, and reached by all."""
-        return self._may_judge and not self._failing_reporters and registered <= self._settled
+        return (
+            self._is_warmup_over
+            and not self._failed_probers_by_target
+            and registered <= self._stable_nodes
+        )
 
     def observed(self) -> Observed:
         """Return an immutable view of nodes and attempts for planning."""
@@ -474,7 +483,7 @@ class Observations:
             nodes,
             self._attempts.view(),
             self.traffic.by_revision(),
-            self._clock_steps,
+            self._clock_step_count,
             self._is_clock_set_back,
             self.usage(),
         )
@@ -488,14 +497,14 @@ class Observations:
 
         At most `EARLIER_ATTEMPTS_MAX` for each task.
         """
-        return dict(self._earlier)
+        return dict(self._earlier_attempts)
 
     def evidence(self) -> tuple[WitnessEvidence, ...]:
         """Return the findings of reporters that do not reach a node; by target, then reporter."""
         return tuple(
-            self._findings[target][reporter].evidence
-            for target in sorted(self._failing_reporters)
-            for reporter in sorted(self._failing_reporters[target])
+            self._findings_by_target[target][reporter].evidence
+            for target in sorted(self._failed_probers_by_target)
+            for reporter in sorted(self._failed_probers_by_target[target])
         )
 
     def orphans(self) -> dict[NodeId, tuple[Orphan, ...]]:
@@ -508,18 +517,18 @@ class Observations:
 
     # ---- inside
 
-    def _node(self, node_id: NodeId) -> _Node:
+    def _get_or_add_node(self, node_id: NodeId) -> _NodeState:
         node = self._nodes.get(node_id)
         if node is None:
-            node = self._nodes[node_id] = _Node(Stream(StreamKind.NONE, self._started_s))
+            node = self._nodes[node_id] = _NodeState(Stream(StreamKind.NONE, self._term_started_s))
         return node
 
-    def _note_up(self, node_id: NodeId, node: _Node, now_s: float) -> None:
+    def _mark_connected(self, node_id: NodeId, node: _NodeState, now_s: float) -> None:
         node.stream, node.seen = Stream(StreamKind.UP, now_s), None
         node.lapses_unix_s, node.has_lapsed = 0.0, False
-        self._up.add(node_id)
+        self._connected_nodes.add(node_id)
 
-    def _apply_attempts(self, node: _Node, message: AttemptReports, now_unix_s: float) -> bool:
+    def _apply_attempts(self, node: _NodeState, message: AttemptReports, now_unix_s: float) -> bool:
         has_changed = message.is_complete and (node.is_catching_up or not node.has_all)
         node.pulls = message.pulls
         listed = {report.task_id for report in message.attempts}
@@ -541,20 +550,20 @@ class Observations:
                 if last is not None and last.attempt < report.attempt:
                     self._keep_earlier_attempt(last)
                 self._attempts.put(report.task_id, report)
-                has_changed |= _needs_round(last, report)
+                has_changed |= _needs_scheduling_round(last, report)
         return has_changed
 
     def _keep_earlier_attempt(self, last: AttemptReport) -> None:
         """Keep an attempt that another one has followed: its end explains the restart."""
-        earlier = (last, *self._earlier.get(last.task_id, ()))
-        self._earlier[last.task_id] = earlier[:EARLIER_ATTEMPTS_MAX]
+        earlier = (last, *self._earlier_attempts.get(last.task_id, ()))
+        self._earlier_attempts[last.task_id] = earlier[:EARLIER_ATTEMPTS_MAX]
 
     def _drop_attempt(self, task_id: TaskId) -> None:
         self._attempts.drop(task_id)
-        self._earlier.pop(task_id, None)
+        self._earlier_attempts.pop(task_id, None)
         self._usage.drop(task_id)
 
-    def _apply_usage(self, node: _Node, message: UsageReport) -> bool:
+    def _apply_usage(self, node: _NodeState, message: UsageReport) -> bool:
         node.usage = message.node or node.usage
         if message.is_complete:
             for task_id in set(node.task_usage) - {entry.task_id for entry in message.tasks}:
@@ -579,29 +588,29 @@ class Observations:
             if entry.target == reporter:
                 continue
             finding = ProbeFinding(entry, now_s - entry.since_s)
-            self._findings.setdefault(entry.target, {})[reporter] = finding
+            self._findings_by_target.setdefault(entry.target, {})[reporter] = finding
             if entry.reach is ReachKind.ANSWERED:
                 self._clear_failed_probe(entry.target, reporter)
             else:
-                self._failing_reporters.setdefault(entry.target, set()).add(reporter)
-                self._unsettle(entry.target, now_s)
+                self._failed_probers_by_target.setdefault(entry.target, set()).add(reporter)
+                self._mark_unstable(entry.target, now_s)
 
     def _is_false_alarm(self, reporter: NodeId, evidence: WitnessEvidence) -> bool:
         """Return whether a reporter reaches the same incarnation of a node that it found silent."""
-        before = self._findings.get(evidence.target, {}).get(reporter)
+        before = self._findings_by_target.get(evidence.target, {}).get(reporter)
         return (
             before is not None
             and (before.reach, evidence.reach) == (ReachKind.SILENT, ReachKind.ANSWERED)
             and before.evidence.target_life == evidence.target_life
         )
 
-    def _apply_result(self, node: _Node, message: AssignmentResult) -> bool:
+    def _apply_assignment_result(self, node: _NodeState, message: AssignmentResult) -> bool:
         refused = "" if message.is_accepted else message.reason or "no reason given"
         has_changed = node.refused != refused
         node.refused = refused
         return has_changed
 
-    def _apply_volumes(self, node: _Node, message: VolumeReport) -> bool:
+    def _apply_volumes(self, node: _NodeState, message: VolumeReport) -> bool:
         before = (dict(node.volumes), node.has_all_volumes)
         node.has_all_volumes |= message.is_complete
         if message.is_complete:
@@ -612,16 +621,16 @@ class Observations:
         return (node.volumes, node.has_all_volumes) != before
 
     def _forget_reporter(self, reporter: NodeId) -> None:
-        for target in [target for target, by in self._findings.items() if reporter in by]:
-            del self._findings[target][reporter]
+        for target in [target for target, by in self._findings_by_target.items() if reporter in by]:
+            del self._findings_by_target[target][reporter]
             self._clear_failed_probe(target, reporter)
-            if not self._findings[target]:
-                del self._findings[target]
+            if not self._findings_by_target[target]:
+                del self._findings_by_target[target]
 
-    def _unsettle(self, node_id: NodeId, now_s: float) -> None:
+    def _mark_unstable(self, node_id: NodeId, now_s: float) -> None:
         """Make `judge` examine a node again that was ready until now."""
-        if node_id in self._settled:
-            self._settled.discard(node_id)
+        if node_id in self._stable_nodes:
+            self._stable_nodes.discard(node_id)
             self._nodes[node_id].ready_at_s = now_s
 
     def _is_silent(self, node_id: NodeId, witnesses: int) -> bool:
@@ -629,7 +638,7 @@ class Observations:
 
         A peer that believes itself cut off is no witness.
         """
-        if len(self._failing_reporters.get(node_id, ())) < witnesses:
+        if len(self._failed_probers_by_target.get(node_id, ())) < witnesses:
             return False
         findings = self._current_findings(node_id)
         silent = sum(
@@ -641,16 +650,16 @@ class Observations:
         )
 
     def _clear_failed_probe(self, target: NodeId, reporter: NodeId) -> None:
-        missed_by = self._failing_reporters.get(target, set())
+        missed_by = self._failed_probers_by_target.get(target, set())
         missed_by.discard(reporter)
         if not missed_by:
-            self._failing_reporters.pop(target, None)
+            self._failed_probers_by_target.pop(target, None)
 
     def _current_findings(self, target: NodeId) -> tuple[ProbeFinding, ...]:
         """Return the findings of connected reporters about a node's newest incarnation."""
         findings = [
             finding
-            for reporter, finding in self._findings.get(target, {}).items()
+            for reporter, finding in self._findings_by_target.get(target, {}).items()
             if self.is_up(reporter)
         ]
         life = max([self.life(target), *(finding.evidence.target_life for finding in findings)])
@@ -658,72 +667,73 @@ class Observations:
 
     def _update_timers(self, registered: frozenset[NodeId], now_s: float) -> None:
         """Note since when reporters are few, and since when half of the nodes are connected."""
-        age_s, up = now_s - self._started_s, len(self._up)
+        age_s, up = now_s - self._term_started_s, len(self._connected_nodes)
         has_half = 2 * up >= len(registered)
-        if not self._may_judge:
-            self._may_judge = (
+        if not self._is_warmup_over:
+            self._is_warmup_over = (
                 age_s >= WARMUP_MAX_S
                 or (age_s >= WARMUP_HALF_CONNECTED_S and has_half)
                 or (
                     age_s >= WARMUP_ALL_CONNECTED_S
                     and has_half
-                    and self._is_everyone_accounted_for(registered)
+                    and self._are_all_nodes_accounted_for(registered)
                 )
             )
         if not has_half:
-            self._half_since_s = None
-        elif self._half_since_s is None:
-            self._half_since_s = now_s
+            self._half_connected_since_s = None
+        elif self._half_connected_since_s is None:
+            self._half_connected_since_s = now_s
         is_few = 2 * up < self._count_recently_ready(registered, now_s)
         if not is_few:
-            self._few_since_s = None
-        elif self._few_since_s is None:
-            self._few_since_s = now_s
+            self._few_reporters_since_s = None
+        elif self._few_reporters_since_s is None:
+            self._few_reporters_since_s = now_s
 
-    def _is_everyone_accounted_for(self, registered: frozenset[NodeId]) -> bool:
+    def _are_all_nodes_accounted_for(self, registered: frozenset[NodeId]) -> bool:
         """Return whether every node that was not down has connected, or is surely silent."""
-        expected = self._expected & registered
+        expected = self._expected_nodes & registered
         return bool(expected) and all(
-            node_id in self._up or self.is_surely_silent(node_id) for node_id in expected
+            node_id in self._connected_nodes or self.is_surely_silent(node_id)
+            for node_id in expected
         )
 
     def _count_recently_ready(self, registered: frozenset[NodeId], now_s: float) -> int:
-        is_early = now_s - self._started_s <= RECENTLY_READY_S
+        is_early = now_s - self._term_started_s <= RECENTLY_READY_S
         unsettled_count = 0
-        for node_id in registered - self._settled:
+        for node_id in registered - self._stable_nodes:
             node = self._nodes.get(node_id)
             ready_at_s = None if node is None else node.ready_at_s
-            is_lately = ready_at_s is not None and now_s - ready_at_s <= RECENTLY_READY_S
-            unsettled_count += is_lately or (is_early and node_id in self._expected)
-        return len(registered & self._settled) + unsettled_count
+            is_recent = ready_at_s is not None and now_s - ready_at_s <= RECENTLY_READY_S
+            unsettled_count += is_recent or (is_early and node_id in self._expected_nodes)
+        return len(registered & self._stable_nodes) + unsettled_count
 
     def _silent_since(self, registered: frozenset[NodeId]) -> dict[NodeId, float]:
         """Return when each node that is now silent to its peers was last ready."""
         since_s = {}
-        for node_id in self._failing_reporters.keys() & registered:
-            node = self._node(node_id)
+        for node_id in self._failed_probers_by_target.keys() & registered:
+            node = self._get_or_add_node(node_id)
             # A stream is found lost a moment after the probes fail: until then it takes more proof.
-            witnesses = WITNESSES_NEEDED if node_id in self._up else 1
+            witnesses = WITNESSES_NEEDED if node_id in self._connected_nodes else 1
             if node.goodbye is not None or not self._is_silent(node_id, witnesses):
                 continue
             if node.ready_at_s is not None:
                 since_s[node_id] = node.ready_at_s
-            elif node_id in self._expected:
-                since_s[node_id] = self._started_s
+            elif node_id in self._expected_nodes:
+                since_s[node_id] = self._term_started_s
         return since_s
 
-    def _judge_node(
-        self, node_id: NodeId, node: _Node, now_s: float, *, is_one_of_many: bool
+    def _compute_condition(
+        self, node_id: NodeId, node: _NodeState, now_s: float, *, is_one_of_many: bool
     ) -> NodeCondition:
-        is_up, up = node_id in self._up, len(self._up)
-        if is_up and node_id not in self._failing_reporters:
+        is_up, up = node_id in self._connected_nodes, len(self._connected_nodes)
+        if is_up and node_id not in self._failed_probers_by_target:
             return NodeCondition.READY
         evidence = Evidence(
             up - is_up,
             self._current_findings(node_id),
-            self._may_judge,
-            self._few_since_s,
-            self._half_since_s,
+            self._is_warmup_over,
+            self._few_reporters_since_s,
+            self._half_connected_since_s,
             is_lossy=now_s - self._false_alarm_at_s < LOSSY_PERIOD_S,
             is_one_of_many=is_one_of_many,
         )
@@ -734,7 +744,7 @@ class Observations:
         return after
 
 
-def _needs_round(last: AttemptReport | None, report: AttemptReport) -> bool:
+def _needs_scheduling_round(last: AttemptReport | None, report: AttemptReport) -> bool:
     """Return whether a new task report should trigger a scheduling round.
 
     Startup progress does not: five such reports per start would cost the leader more than the start

@@ -37,12 +37,12 @@ class Outbox:
     def __init__(self) -> None:
         """Start empty, for a new stream."""
         self._messages: deque[Down] = deque()
-        self._assignment: AssignmentPush | None = None
+        self._unsent_assignment: AssignmentPush | None = None
         self._sent_specs: dict[_SpecKey, TaskSpecEntry] = {}  # by this stream, still in use
 
     def __bool__(self) -> bool:
         """Return whether there is anything to send."""
-        return bool(self._messages) or self._assignment is not None
+        return bool(self._messages) or self._unsent_assignment is not None
 
     def put(self, message: Down) -> bool:
         """Add a message.
@@ -64,15 +64,15 @@ class Outbox:
 
     def put_assignment(self, push: AssignmentPush) -> None:
         """Replace the unsent assignment. Its `specs` hold every revision that its tasks run."""
-        self._assignment = push
+        self._unsent_assignment = push
 
     def take(self) -> Down | None:
         """Remove and return the next message, which counts as sent; None: there is none."""
         if self._messages:
             return self._messages.popleft()
-        if self._assignment is None:
+        if self._unsent_assignment is None:
             return None
-        assignment = self._assignment.assignment
+        assignment = self._unsent_assignment.assignment
         needed = {(task.slot.service_key, task.service_revision) for task in assignment.tasks}
         missing = [
             spec
@@ -83,8 +83,10 @@ class Outbox:
             ahead = tuple(missing[:PUSH_SPECS_MAX])
             self._sent_specs.update((_spec_key(spec), spec) for spec in ahead)
             return SpecPush(ahead)
-        push = replace(self._assignment, assignment=replace(assignment, specs=tuple(missing)))
-        self._assignment = None
+        push = replace(
+            self._unsent_assignment, assignment=replace(assignment, specs=tuple(missing))
+        )
+        self._unsent_assignment = None
         # The node forgets revisions that no task refers to, so they are forgotten here as well.
         carried = self._sent_specs | {_spec_key(spec): spec for spec in missing}
         self._sent_specs = {key: spec for key, spec in carried.items() if key in needed}

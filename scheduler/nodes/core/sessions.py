@@ -186,12 +186,12 @@ class Sessions:
         """Start without streams; reports of nodes go into `observations`."""
         self._observations = observations
         self._node_of: dict[StreamNumber, NodeId] = {}
-        self._stream_of: dict[NodeId, StreamNumber] = {}
+        self._stream_by_node: dict[NodeId, StreamNumber] = {}
         self._sorted_node_ids: list[NodeId] = []  # its keys, by id
-        self._pushes: dict[NodeId, AssignmentPush] = {}  # the newest of each node
+        self._latest_assignments: dict[NodeId, AssignmentPush] = {}  # the newest of each node
         self._pings: dict[StreamNumber, _PingState] = {}
-        self._ticked_at_s = started_s
-        self._registered: frozenset[NodeId] = frozenset()
+        self._last_tick_at_s = started_s
+        self._registered_nodes: frozenset[NodeId] = frozenset()
         self._unregistered_since_s: dict[NodeId, float] = {}  # connected, but not in the mirror yet
 
     def handle(self, event: Event, now_s: float) -> list[Effect]:
@@ -203,21 +203,21 @@ class Sessions:
         """
         match event:
             case Opened():
-                return self._open(event, now_s)
+                return self._handle_opened(event, now_s)
             case Received():
-                return self._receive(event, now_s)
+                return self._handle_message(event, now_s)
             case Closed():
-                return self._close(event.stream, now_s)
+                return self._handle_closed(event.stream, now_s)
             case Assigned():
-                return self._assign(event)
+                return self._handle_assignment(event)
             case Ticked():
-                return self._tick(event, now_s)
+                return self._handle_tick(event, now_s)
             case _:
                 assert_never(event)
 
     def stream_of(self, node_id: NodeId) -> StreamNumber | None:
         """Return a node's stream if there is one and it is not lost; else None."""
-        stream = self._stream_of.get(node_id)
+        stream = self._stream_by_node.get(node_id)
         return stream if stream is not None and self._observations.is_up(node_id) else None
 
     def node_of(self, stream: StreamNumber) -> NodeId | None:
@@ -227,7 +227,7 @@ class Sessions:
     @property
     def pushes(self) -> Mapping[NodeId, AssignmentPush]:
         """The newest assignment of each node, which it was sent or gets when it connects."""
-        return self._pushes
+        return self._latest_assignments
 
     def nodes(self) -> list[NodeId]:
         """Return the nodes that have a stream, by id."""
@@ -246,50 +246,53 @@ class Sessions:
     @property
     def is_stable(self) -> bool:
         """Whether the next `Ticked` may wait until something is reported or a stream ends."""
-        return self._observations.is_stable(self._registered) and not self._observations.leaving()
+        return (
+            self._observations.is_stable(self._registered_nodes)
+            and not self._observations.leaving()
+        )
 
     def may_leave(self, node_id: NodeId) -> bool:
         """Return whether a node that leaves permanently has no tasks left."""
-        push = self._pushes.get(node_id)
+        push = self._latest_assignments.get(node_id)
         return push is None or not push.assignment.tasks
 
     # ---- inside
 
-    def _open(self, event: Opened, now_s: float) -> list[Effect]:
+    def _handle_opened(self, event: Opened, now_s: float) -> list[Effect]:
         info = event.hello.node
         node_id = info.node_id
         effects: list[Effect] = []
-        existing = self._stream_of.get(node_id)
+        existing = self._stream_by_node.get(node_id)
         if existing is not None:
-            life = self._observations.life(node_id)
-            if info.life < life and self._observations.is_up(node_id):
+            incarnation = self._observations.life(node_id)
+            if info.life < incarnation and self._observations.is_up(node_id):
                 message = (
                     f"another daemon with the id of {info.name} is connected since a later boot "
-                    f"({life} > {info.life}): give one of the two an empty data folder"
+                    f"({incarnation} > {info.life}): give one of the two an empty data folder"
                 )
                 self._observations.note_clone(node_id, message, event.now_unix_s)
                 refused = Refused(RefusedReason.CLONE, message, retry_after_s=30.0)
                 return [EndStream(event.stream, refused)]
             replaced = f"{info.name} has connected again, with the later life {info.life}"
-            clone = Refused(RefusedReason.CLONE, replaced) if info.life != life else None
+            clone = Refused(RefusedReason.CLONE, replaced) if info.life != incarnation else None
             effects.append(EndStream(existing, clone))
-            self._drop(existing)
+            self._forget_stream(existing)
         self._node_of[event.stream] = node_id
-        self._stream_of[node_id] = event.stream
+        self._stream_by_node[node_id] = event.stream
         bisect.insort(self._sorted_node_ids, node_id)
         self._pings[event.stream] = _PingState()
-        if node_id not in self._registered:
+        if node_id not in self._registered_nodes:
             self._unregistered_since_s[node_id] = now_s
         self._observations.connected(event.hello, now_s)
         if event.push is not None:
             self._remember_assignment(event.push)
         effects.append(SendMessage(event.stream, event.welcome))
-        push = self._pushes.get(node_id)
+        push = self._latest_assignments.get(node_id)
         if push is not None:
             effects.append(SendAssignment(event.stream, push))
         return [*effects, RoundNeeded(node_id)]
 
-    def _receive(self, event: Received, now_s: float) -> list[Effect]:
+    def _handle_message(self, event: Received, now_s: float) -> list[Effect]:
         node_id = self._node_of.get(event.stream)
         if node_id is None:
             return []  # of a stream that was replaced
@@ -297,7 +300,7 @@ class Sessions:
         match event.message:
             case Hello():
                 refused = Refused(RefusedReason.PROTOCOL, "a second Hello on one stream")
-                return [EndStream(event.stream, refused), *self._close(event.stream, now_s)]
+                return [EndStream(event.stream, refused), *self._handle_closed(event.stream, now_s)]
             case Pong(sequence):
                 pings = self._pings[event.stream]
                 pings.is_open &= sequence != pings.sequence
@@ -322,56 +325,56 @@ class Sessions:
         pings.is_resynced = True
         return [SendMessage(event.stream, Resync("changes were reported before anything complete"))]
 
-    def _close(self, stream: StreamNumber, now_s: float) -> list[Effect]:
+    def _handle_closed(self, stream: StreamNumber, now_s: float) -> list[Effect]:
         node_id = self._node_of.get(stream)
         if node_id is None:
             return []
-        self._drop(stream)
+        self._forget_stream(stream)
         self._observations.lost(node_id, now_s)
         return [RoundNeeded(node_id)]
 
-    def _drop(self, stream: StreamNumber) -> None:
+    def _forget_stream(self, stream: StreamNumber) -> None:
         node_id = self._node_of.pop(stream)
-        del self._stream_of[node_id]
+        del self._stream_by_node[node_id]
         del self._sorted_node_ids[bisect.bisect_left(self._sorted_node_ids, node_id)]
         del self._pings[stream]
         self._unregistered_since_s.pop(node_id, None)
 
-    def _assign(self, event: Assigned) -> list[Effect]:
+    def _handle_assignment(self, event: Assigned) -> list[Effect]:
         if not self._remember_assignment(event.push):
             return []
-        stream = self._stream_of.get(event.push.assignment.node_id)
+        stream = self._stream_by_node.get(event.push.assignment.node_id)
         return [] if stream is None else [SendAssignment(stream, event.push)]
 
     def _remember_assignment(self, push: AssignmentPush) -> bool:
         """Keep a node's assignment; return False if it is an older one, or the one that is kept."""
         assignment = push.assignment
-        kept = self._pushes.get(assignment.node_id)
+        kept = self._latest_assignments.get(assignment.node_id)
         if kept is not None and (assignment.version < kept.assignment.version or push == kept):
             return False
-        self._pushes[assignment.node_id] = push
+        self._latest_assignments[assignment.node_id] = push
         return True
 
-    def _tick(self, event: Ticked, now_s: float) -> list[Effect]:
-        late_s = now_s - self._ticked_at_s
-        self._ticked_at_s = now_s
+    def _handle_tick(self, event: Ticked, now_s: float) -> list[Effect]:
+        late_s = now_s - self._last_tick_at_s
+        self._last_tick_at_s = now_s
         if late_s > LATE_TICK_S:
             for pings in self._pings.values():
                 if pings.is_open:
-                    pings.sent_at_s += late_s  # answers may be waiting to be read
+                    pings.sent_at_s += late_s  # responses may be waiting to be read
         effects: list[Effect] = []
         for node_id in self._observations.suspects(now_s):
             effects += self._ping_suspect(node_id, now_s)
         self._expire_pings(now_s)
         for node_id in sorted(self._removed_nodes(event.registered, now_s)):
-            effects += self._remove(node_id)
-        self._registered = event.registered
+            effects += self._remove_node(node_id)
+        self._registered_nodes = event.registered
         changes = self._observations.judge(event.registered, now_s, event.now_unix_s)
         if changes:
             effects.append(ConditionsChanged(changes))
-        lapsed = self._observations.take_expired_leases(event.registered, now_s, event.now_unix_s)
-        effects += map(RoundNeeded, lapsed)
-        return [*effects, *self._end_leaving()]
+        expired = self._observations.take_expired_leases(event.registered, now_s, event.now_unix_s)
+        effects += map(RoundNeeded, expired)
+        return [*effects, *self._close_streams_of_departed_nodes()]
 
     def _removed_nodes(self, registered: frozenset[NodeId], now_s: float) -> frozenset[NodeId]:
         """Return the nodes that were removed, also those that had joined since the last tick."""
@@ -382,14 +385,14 @@ class Sessions:
             for node_id, since_s in self._unregistered_since_s.items()
             if now_s - since_s > REGISTRATION_LAG_MAX_S
         }
-        return (self._registered - registered) | late
+        return (self._registered_nodes - registered) | late
 
-    def _remove(self, node_id: NodeId) -> list[Effect]:
+    def _remove_node(self, node_id: NodeId) -> list[Effect]:
         """Forget a node that is no longer registered."""
-        self._pushes.pop(node_id, None)
-        stream = self._stream_of.get(node_id)
+        self._latest_assignments.pop(node_id, None)
+        stream = self._stream_by_node.get(node_id)
         if stream is not None:
-            self._drop(stream)
+            self._forget_stream(stream)
         self._observations.forget(node_id)
         message = "an operator removed this node from the cluster"
         refused = Refused(RefusedReason.REMOVED, message, retry_after_s=30.0)
@@ -397,7 +400,7 @@ class Sessions:
         return [*ends, RoundNeeded(node_id)]
 
     def _ping_suspect(self, node_id: NodeId, now_s: float) -> list[Effect]:
-        stream = self._stream_of[node_id]
+        stream = self._stream_by_node[node_id]
         pings = self._pings[stream]
         if pings.is_open or now_s - pings.sent_at_s < PING_INTERVAL_S:
             return []
@@ -415,10 +418,10 @@ class Sessions:
                 pings.is_open = False
                 self._observations.lost(node_id, now_s)
 
-    def _end_leaving(self) -> list[Effect]:
+    def _close_streams_of_departed_nodes(self) -> list[Effect]:
         """End the streams of nodes that leave permanently and have no tasks left."""
         return [
-            EndStream(self._stream_of[node_id])
+            EndStream(self._stream_by_node[node_id])
             for node_id in self._observations.leaving()
-            if node_id in self._stream_of and self.may_leave(node_id)
+            if node_id in self._stream_by_node and self.may_leave(node_id)
         ]

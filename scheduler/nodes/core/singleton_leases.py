@@ -25,7 +25,7 @@ __all__ = ["SingletonLeaseTable"]
 
 
 @dataclass(frozen=True, slots=True)
-class _Holder:
+class _LeaseHolder:
     """The task that holds a slot's lease, until `over_at_s` on the leader's monotonic clock."""
 
     task_id: TaskId
@@ -38,8 +38,8 @@ class SingletonLeaseTable:
 
     def __init__(self, started_s: float) -> None:
         """Begin a term, in which nothing has been granted yet."""
-        self._free_at_s = started_s + SINGLETON_MARGIN_S
-        self._holders: dict[SlotKey, _Holder] = {}
+        self._earlier_leases_expire_at_s = started_s + SINGLETON_MARGIN_S
+        self._holders: dict[SlotKey, _LeaseHolder] = {}
         self._slots: defaultdict[NodeId, set[SlotKey]] = defaultdict(set)
 
     def answer(self, node_id: NodeId, request: GrantRequest, asked_at_s: float) -> GrantReply:
@@ -51,7 +51,7 @@ class SingletonLeaseTable:
             asked_at_s: When the request was received; never less than before.
         """
         if request.is_complete:
-            self._release(node_id, {claim.task_id for claim in request.claims})
+            self._release_unclaimed(node_id, {claim.task_id for claim in request.claims})
         grants = []
         for claim in request.claims:
             wait_s = self._available_at_s(claim) - asked_at_s
@@ -64,24 +64,24 @@ class SingletonLeaseTable:
         """Return from when on no other task can run in the slot of a claim."""
         holder = self._holders.get(claim.slot)
         if holder is None:
-            return 0.0 if claim.is_held else self._free_at_s
+            return 0.0 if claim.is_held else self._earlier_leases_expire_at_s
         return 0.0 if holder.task_id == claim.task_id else holder.over_at_s
 
-    def _grant(self, node_id: NodeId, claim: GrantClaim, over_at_s: float) -> None:
+    def _grant(self, node_id: NodeId, claim: GrantClaim, expires_at_s: float) -> None:
         before = self._holders.get(claim.slot)
         if before is not None and before.node_id != node_id:
-            self._forget(before.node_id, claim.slot)
-        self._holders[claim.slot] = _Holder(claim.task_id, node_id, over_at_s)
+            self._remove_node_slot(before.node_id, claim.slot)
+        self._holders[claim.slot] = _LeaseHolder(claim.task_id, node_id, expires_at_s)
         self._slots[node_id].add(claim.slot)
 
-    def _release(self, node_id: NodeId, claimed: set[TaskId]) -> None:
+    def _release_unclaimed(self, node_id: NodeId, claimed: set[TaskId]) -> None:
         """Release the leases of a node's tasks that it no longer claims."""
         for slot in tuple(self._slots.get(node_id, ())):
             if self._holders[slot].task_id not in claimed:
                 del self._holders[slot]
-                self._forget(node_id, slot)
+                self._remove_node_slot(node_id, slot)
 
-    def _forget(self, node_id: NodeId, slot: SlotKey) -> None:
+    def _remove_node_slot(self, node_id: NodeId, slot: SlotKey) -> None:
         self._slots[node_id].discard(slot)
         if not self._slots[node_id]:
             del self._slots[node_id]

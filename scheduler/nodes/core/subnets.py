@@ -15,20 +15,20 @@ _SUBNET6_PREFIX_MIN: Final = 64  # a node's share of the IPv6 range is never lar
 
 def subnet_count(cluster: ClusterRecord) -> int:
     """Return the number of subnets in the cluster's range."""
-    return 1 << max(0, cluster.node_prefix_length - _network(cluster.range_cidr).prefixlen)
+    return 1 << max(0, cluster.node_prefix_length - _parse_network(cluster.range_cidr).prefixlen)
 
 
 @functools.lru_cache(maxsize=16_384)
 def subnet_number(range_cidr: str, subnet: str) -> int:
     """Return the position of a subnet in the cluster's range, from 0: a node's stable number."""
-    base, network = _network(range_cidr), _network(subnet)
+    base, network = _parse_network(range_cidr), _parse_network(subnet)
     offset = int(network.network_address) - int(base.network_address)
     return offset >> (network.max_prefixlen - network.prefixlen)
 
 
 def subnet_of(cluster: ClusterRecord, number: int) -> str:
     """Return the subnet of that number, CIDR."""
-    base = _network(cluster.range_cidr)
+    base = _parse_network(cluster.range_cidr)
     step = number << (base.max_prefixlen - cluster.node_prefix_length)
     return f"{base.network_address + step}/{cluster.node_prefix_length}"
 
@@ -37,13 +37,13 @@ def subnet6_of(cluster: ClusterRecord, number: int) -> str:
     """Return the IPv6 subnet of that number, CIDR; empty without an IPv6 range."""
     if not cluster.range6_cidr:
         return ""
-    base = _network(cluster.range6_cidr)
-    bits = max(0, cluster.node_prefix_length - _network(cluster.range_cidr).prefixlen)
+    base = _parse_network(cluster.range6_cidr)
+    bits = max(0, cluster.node_prefix_length - _parse_network(cluster.range_cidr).prefixlen)
     prefix = max(base.prefixlen + bits, _SUBNET6_PREFIX_MIN)
     step = number << (base.max_prefixlen - prefix)
     return f"{base.network_address + step}/{prefix}"
 
 
 @functools.lru_cache(maxsize=16_384)
-def _network(cidr: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
+def _parse_network(cidr: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
     return ipaddress.ip_network(cidr)

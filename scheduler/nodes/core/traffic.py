@@ -97,21 +97,27 @@ class Traffic:
 
     def __init__(self) -> None:
         """Start with no counts."""
-        self._reported: dict[NodeId, dict[tuple[str, TaskId | None], RequestTally]] = {}
-        self._revisions: dict[TaskId, ServiceRevision] = {}
+        self._last_totals_by_node: dict[NodeId, dict[tuple[str, TaskId | None], RequestTally]] = {}
+        self._revision_by_task: dict[TaskId, ServiceRevision] = {}
         self._counts_without_revision: dict[TaskId, tuple[ServiceKey, RequestCounts]] = {}
-        self._sums: dict[ServiceKey, dict[ServiceRevision, RequestCounts]] = {}
-        self._view: Mapping[ServiceKey, Mapping[ServiceRevision, RequestCounts]] | None = None
-        self._since_s: float | None = None
+        self._totals_by_service: dict[ServiceKey, dict[ServiceRevision, RequestCounts]] = {}
+        self._cached_totals: Mapping[ServiceKey, Mapping[ServiceRevision, RequestCounts]] | None = (
+            None
+        )
+        self._first_report_at_s: float | None = None
         self._buckets: deque[_Bucket] = deque()
-        self._rates = TrafficRates()
-        self._rates_at_s = 0.0
+        self._cached_rates = TrafficRates()
+        self._rates_computed_at_s = 0.0
 
     def take(self, node_id: NodeId, routes: Iterable[RouteRequests], now_s: float) -> None:
         """Add what a node has counted since its last report."""
-        self._since_s = now_s if self._since_s is None else self._since_s
-        is_first = node_id not in self._reported  # it begins with all that it has counted
-        known = self._reported.setdefault(node_id, {})
+        self._first_report_at_s = (
+            now_s if self._first_report_at_s is None else self._first_report_at_s
+        )
+        is_first = (
+            node_id not in self._last_totals_by_node
+        )  # it begins with all that it has counted
+        known = self._last_totals_by_node.setdefault(node_id, {})
         for route in routes:
             total = RequestTally(
                 route.requests,
@@ -137,20 +143,27 @@ class Traffic:
             assigned = find(task_id)
             if assigned is not None:
                 del self._counts_without_revision[task_id]
-                self._revisions[task_id] = assigned.task.service_revision
-                _evict_oldest(self._revisions, ENTRIES_MAX)  # an evicted task is looked up again
+                self._revision_by_task[task_id] = assigned.task.service_revision
+                _evict_oldest(
+                    self._revision_by_task, ENTRIES_MAX
+                )  # an evicted task is looked up again
                 self._count(service, task_id, counts)
 
     def by_revision(self) -> Mapping[ServiceKey, Mapping[ServiceRevision, RequestCounts]]:
         """Return the sums over all nodes."""
-        if self._view is None:
-            self._view = {service: dict(sums) for service, sums in self._sums.items()}
-        return self._view
+        if self._cached_totals is None:
+            self._cached_totals = {
+                service: dict(sums) for service, sums in self._totals_by_service.items()
+            }
+        return self._cached_totals
 
     def rates(self, now_s: float) -> TrafficRates:
         """Return the requests of the last `RATE_WINDOW_S`, or since the first report."""
-        if self._since_s is None or now_s - self._rates_at_s < RATE_REFRESH_INTERVAL_S:
-            return self._rates
+        if (
+            self._first_report_at_s is None
+            or now_s - self._rates_computed_at_s < RATE_REFRESH_INTERVAL_S
+        ):
+            return self._cached_rates
         while self._buckets and now_s - self._buckets[0].began_s > RATE_WINDOW_S:
             self._buckets.popleft()
         routes: dict[RouteKey, RequestTally] = {}
@@ -159,13 +172,13 @@ class Traffic:
             tasks.update(bucket.tasks)
             for key, tally in bucket.routes.items():
                 routes[key] = routes[key].plus(tally) if key in routes else tally
-        passed_s = min(max(BUCKET_S, now_s - self._since_s), RATE_WINDOW_S)
-        self._rates, self._rates_at_s = TrafficRates(routes, tasks, passed_s), now_s
-        return self._rates
+        passed_s = min(max(BUCKET_S, now_s - self._first_report_at_s), RATE_WINDOW_S)
+        self._cached_rates, self._rates_computed_at_s = TrafficRates(routes, tasks, passed_s), now_s
+        return self._cached_rates
 
     def forget(self, node_id: NodeId) -> None:
         """Forget a node that was removed; what it has counted stays in the sums."""
-        self._reported.pop(node_id, None)
+        self._last_totals_by_node.pop(node_id, None)
 
     def _add_to_bucket(self, counted: RouteRequests, new: RequestTally, now_s: float) -> None:
         """Add new requests to the current time bucket."""
@@ -180,13 +193,13 @@ class Traffic:
 
     def _count(self, service: ServiceKey, task_id: TaskId, new: RequestCounts) -> None:
         """Add to the totals, or hold the counts until the task's revision is known."""
-        revision = self._revisions.get(task_id)
+        revision = self._revision_by_task.get(task_id)
         if revision is not None:
-            sums = self._sums.setdefault(service, {})
+            sums = self._totals_by_service.setdefault(service, {})
             sums[revision] = sums.pop(revision, RequestCounts()).plus(new)
             _evict_oldest(sums, REVISIONS_MAX)
-            _evict_oldest(self._sums, ENTRIES_MAX)
-            self._view = None
+            _evict_oldest(self._totals_by_service, ENTRIES_MAX)
+            self._cached_totals = None
             return
         _, before = self._counts_without_revision.pop(task_id, (service, RequestCounts()))
         self._counts_without_revision[task_id] = service, before.plus(new)

@@ -81,8 +81,8 @@ __all__ = [
 ]
 
 _Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
-_SECTIONS: Final = frozenset({"services", "networks", "volumes", "configs", "secrets"})
-_CONTENT_PATH: Final = re.compile(r"(configs|secrets)\..+\.content")
+_PROJECT_SECTIONS: Final = frozenset({"services", "networks", "volumes", "configs", "secrets"})
+_CONTENT_PATH_PATTERN: Final = re.compile(r"(configs|secrets)\..+\.content")
 _ABANDONED_ROLLOUT_STATES: Final = frozenset(
     {RolloutState.PAUSED, RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK}
 )
@@ -123,15 +123,15 @@ def apply_project(
         DrayError: It is refused; the message says why.
     """
     project = wanted.spec.name
-    record = _current_project(snapshot, project, call)
+    record = _load_project_for_write(snapshot, project, call)
     before = services_of(snapshot, project)
     others = _specs_in_use(snapshot, project, call)
     requested_networks = {network.key for network in wanted.spec.networks}
     wanted = _complete_partial_apply(record, wanted, before, others)
-    check_project(_without_old_options(wanted.spec, requested_networks), before)
+    check_project(_without_stored_network_options(wanted.spec, requested_networks), before)
     check_replica_capacity(snapshot, project, wanted.spec.services)
     check_full_names(snapshot, wanted.spec)
-    _refuse_removing(record)
+    _refuse_if_being_removed(record)
     services = tuple(services_with_current_replicas(with_pins(wanted.spec, before), before))
     spec = resolve_volume_names(snapshot, dataclasses.replace(wanted.spec, services=services))
     absent = before.keys() - {service.name for service in spec.services}
@@ -158,7 +158,7 @@ def apply_project(
     }
     for name in absent:
         edits[name] = ServiceEdit(ChangeKind.REMOVED if name in removed else ChangeKind.KEPT)
-    has_kept = bool(absent - removed) and not wanted.is_partial  # that one is whole already
+    has_kept = bool(absent - removed) and not wanted.is_partial  # a partial apply is merged already
     merged = _merge_project_spec(record, spec, others, has_kept=has_kept)
     after = dataclasses.replace(
         record or ProjectRecord(spec),
@@ -177,7 +177,7 @@ def apply_project(
     )
 
 
-def _without_old_options(
+def _without_stored_network_options(
     spec: ProjectSpec, requested_networks: Collection[str] = ()
 ) -> ProjectSpec:
     """Return a project for validation; existing networks may have options that are now refused."""
@@ -212,7 +212,7 @@ def _complete_partial_apply(
     if not wanted.is_partial:
         return wanted
     for path in sorted(wanted.removed):
-        if path.partition(".")[0] not in _SECTIONS:
+        if path.partition(".")[0] not in _PROJECT_SECTIONS:
             raise InvalidRequest(
                 f"{path!r} is not a part of a project",
                 hint="write it as services.web or secrets.password",
@@ -226,16 +226,16 @@ def _complete_partial_apply(
     spec = dataclasses.replace(
         old,
         services=new.services,
-        networks=_union(
+        networks=_merge_by_key(
             _without_keys(old.networks, _removed_in_section(wanted, "networks")), new.networks
         ),
-        volumes=_union(
+        volumes=_merge_by_key(
             _without_keys(old.volumes, _removed_in_section(wanted, "volumes")), new.volumes
         ),
-        configs=_union(
+        configs=_merge_by_key(
             _without_keys(old.configs, _removed_in_section(wanted, "configs")), new.configs
         ),
-        secrets=_union(
+        secrets=_merge_by_key(
             _without_keys(old.secrets, _removed_in_section(wanted, "secrets")), new.secrets
         ),
     )
@@ -246,7 +246,7 @@ def _complete_partial_apply(
 def _refuse_removal_in_use(
     wanted: ApplyRequest, services: Iterable[ServiceSpec], *, is_for_long: bool
 ) -> None:
-    for section, used in _used_entries(services).items():
+    for section, used in _entries_used_by_services(services).items():
         if in_use := sorted(_removed_in_section(wanted, section) & used.keys()):
             by = "service" if is_for_long else "tasks that are ending of service"
             raise FailedPrecondition(
@@ -267,7 +267,7 @@ def _without_keys(entries: tuple[_Entry, ...], removed: Collection[str]) -> tupl
     return tuple(entry for entry in entries if entry.key not in removed)
 
 
-def _used_entries(services: Iterable[ServiceSpec]) -> dict[str, dict[str, str]]:
+def _entries_used_by_services(services: Iterable[ServiceSpec]) -> dict[str, dict[str, str]]:
     """Return the entries that services use, by section and key, with one user's name each."""
     used: dict[str, dict[str, str]] = {
         "networks": {}, "volumes": {}, "configs": {}, "secrets": {}
@@ -292,14 +292,14 @@ def _prepare_services(
 ) -> dict[str, ServiceSpec]:
     """Return the services as they will be stored: ports chosen, the counter of restarts kept."""
     if removed:  # their ports may go to the others
-        left = {
+        remaining = {
             key: record
             for key, record in snapshot.services.items()
             if key.project != spec.name or key.service not in removed
         }
-        snapshot = dataclasses.replace(snapshot, services=left)
+        snapshot = dataclasses.replace(snapshot, services=remaining)
     return {
-        service.name: _with_force(
+        service.name: _with_force_counter(
             service, max(service.task.force, before[service.name].spec.task.force)
         )
         if service.name in before
@@ -312,21 +312,21 @@ def _diff_services(
     record: ProjectRecord | None,
     before: Mapping[str, ServiceRecord],
     spec: ProjectSpec,
-    asked: Mapping[str, ServiceSpec],
+    requested: Mapping[str, ServiceSpec],
     contents: Sequence[ContentRef],
 ) -> dict[str, tuple[ChangeKind, tuple[SpecChange, ...]]]:
     """Return what happens to each service that changes, and why."""
     old = None
     if record is not None:
-        old = _comparable(
+        old = _spec_for_diff(
             record.spec, (service.spec for service in before.values()), record.contents
         )
     return service_changes(
-        old, _comparable(without_services_and_contents(spec), asked.values(), contents)
+        old, _spec_for_diff(without_services_and_contents(spec), requested.values(), contents)
     )
 
 
-def _comparable(
+def _spec_for_diff(
     spec: ProjectSpec, services: Iterable[ServiceSpec], contents: Sequence[ContentRef]
 ) -> ProjectSpec:
     """Return a whole project in which the digest of a content stands for the content."""
@@ -358,11 +358,11 @@ def _dependents_to_restart(services: Iterable[ServiceSpec], replaced: Iterable[s
             if dependency.restart:
                 dependents.setdefault(dependency.service, set()).add(service.name)
     to_restart: set[str] = set()
-    due = list(replaced)
-    while due:
-        fresh = dependents.get(due.pop(), set()) - to_restart
+    queue = list(replaced)
+    while queue:
+        fresh = dependents.get(queue.pop(), set()) - to_restart
         to_restart |= fresh
-        due += fresh
+        queue += fresh
     return to_restart
 
 
@@ -404,12 +404,12 @@ def _service_edit(
         return ServiceEdit(ChangeKind.UNCHANGED)
     kind, changes = effect or (ChangeKind.REPLACED, ())
     # An older revision that still runs, or may be restored, could have an identical task spec.
-    has_other_content = any(_CONTENT_PATH.fullmatch(change.path) for change in changes)
-    is_alike = has_other_content or _has_same_task_spec(service, old.spec)
-    if is_forced or (kind is ChangeKind.REPLACED and is_alike):
+    has_other_content = any(_CONTENT_PATH_PATTERN.fullmatch(change.path) for change in changes)
+    needs_force = has_other_content or _has_same_task_spec(service, old.spec)
+    if is_forced or (kind is ChangeKind.REPLACED and needs_force):
         kind = ChangeKind.REPLACED
         # Swarm API clients choose the number, and expect to read it back.
-        service = _with_force(service, max(service.task.force, old.spec.task.force + 1))
+        service = _with_force_counter(service, max(service.task.force, old.spec.task.force + 1))
     return ServiceEdit(kind, service, changes, is_restart=effect is None)
 
 
@@ -430,8 +430,8 @@ def _specs_in_use(snapshot: Snapshot, project: str, call: WriteContext) -> list[
             continue
         rollout = snapshot.rollouts.get(key)
         is_open = rollout is not None and rollout.state is not RolloutState.COMPLETED
-        is_way_back = is_open and rollout is not None and rollout.from_revision == number
-        if is_way_back or (call.in_use is not None and number in call.in_use(key)):
+        is_rollback_target = is_open and rollout is not None and rollout.from_revision == number
+        if is_rollback_target or (call.in_use is not None and number in call.in_use(key)):
             specs.append(record.spec)
     return specs
 
@@ -456,14 +456,14 @@ def _merge_project_spec(
     secrets = {mount.source for task in tasks for mount in task.container.secrets}
     return dataclasses.replace(
         new,
-        networks=_union(tuple(n for n in old.networks if n.key in networks), new.networks),
-        volumes=_union(old.volumes, new.volumes) if has_kept else new.volumes,
-        configs=_union(tuple(c for c in old.configs if c.key in configs), new.configs),
-        secrets=_union(tuple(s for s in old.secrets if s.key in secrets), new.secrets),
+        networks=_merge_by_key(tuple(n for n in old.networks if n.key in networks), new.networks),
+        volumes=_merge_by_key(old.volumes, new.volumes) if has_kept else new.volumes,
+        configs=_merge_by_key(tuple(c for c in old.configs if c.key in configs), new.configs),
+        secrets=_merge_by_key(tuple(s for s in old.secrets if s.key in secrets), new.secrets),
     )
 
 
-def _union(old: tuple[_Entry, ...], new: tuple[_Entry, ...]) -> tuple[_Entry, ...]:
+def _merge_by_key(old: tuple[_Entry, ...], new: tuple[_Entry, ...]) -> tuple[_Entry, ...]:
     """Return the entries of both, those of `new` where both have a key, sorted by key."""
     named = {entry.key for entry in new}
     kept = tuple(entry for entry in old if entry.key not in named)
@@ -501,7 +501,7 @@ def remove_project(
     Raises:
         DrayError: It does not exist, or has another revision.
     """
-    _current_project(snapshot, check_project_name(project), call)
+    _load_project_for_write(snapshot, check_project_name(project), call)
     record = find_project(snapshot, project)
     after = dataclasses.replace(
         record, is_removing=True, undo=None, remove_volumes=remove_volumes or record.remove_volumes
@@ -534,7 +534,7 @@ def scale_services(
     edits = {}
     for name, wanted in sorted(replicas.items()):
         old = find_service(snapshot, project, name).spec
-        _check_scale(old, wanted)
+        _check_scalable(old, wanted)
         check_autoscale_bounds(old, wanted)
         spec = old.scaled(wanted)
         check_replica_capacity(snapshot, project, [spec])
@@ -548,7 +548,7 @@ def scale_services(
     )
 
 
-def _check_scale(spec: ServiceSpec, replicas: int) -> None:
+def _check_scalable(spec: ServiceSpec, replicas: int) -> None:
     if not spec.is_scalable:
         kind = spec.mode.kind.name.lower().replace("_", "-")
         raise FailedPrecondition(
@@ -589,7 +589,7 @@ def restart_services(
     edits = {
         name: ServiceEdit(
             ChangeKind.REPLACED,
-            _with_force(specs[name], specs[name].task.force + 1),
+            _with_force_counter(specs[name], specs[name].task.force + 1),
             is_restart=True,
         )
         for name in named | _dependents_to_restart(specs.values(), named)
@@ -618,7 +618,7 @@ def revert_service(
     record = _writable_project(snapshot, project, dataclasses.replace(call, if_revision=None))
     newest = find_service(snapshot, project, service)
     check_revision(f"service {project}/{service}", call.if_revision, newest.revision)
-    older = _revision_before(snapshot, newest, to_revision, call)
+    older = _choose_revert_target(snapshot, newest, to_revision, call)
     spec = rollback_spec(with_current_replicas(older.spec, newest.spec), newest.spec)
     (prepared,) = assign_published_ports(snapshot, project, [spec])
     _check_references(record.spec, prepared)
@@ -630,7 +630,7 @@ def revert_service(
     if service in changed:
         kind, changes = changed[service]
         if kind is ChangeKind.REPLACED and _has_same_task_spec(prepared, newest.spec):
-            prepared = _with_force(prepared, newest.spec.task.force + 1)
+            prepared = _with_force_counter(prepared, newest.spec.task.force + 1)
         edit = ServiceEdit(kind, prepared, changes, older.revision)
     return project_draft(
         snapshot,
@@ -641,7 +641,7 @@ def revert_service(
     )
 
 
-def _revision_before(
+def _choose_revert_target(
     snapshot: Snapshot, newest: ServiceRecord, wanted: int | None, call: WriteContext
 ) -> ServiceRecord:
     """Return the revision to go back to.
@@ -655,7 +655,7 @@ def _revision_before(
     name = f"{newest.project}/{newest.spec.name}"
     kept = Outcomes(snapshot, call.observed_outcome).history(newest)
     rollout = snapshot.rollouts.get(ServiceKey(newest.project, newest.spec.name))
-    if rollout is not None and _is_awaiting_decision(rollout):
+    if rollout is not None and _is_paused_or_in_canary(rollout):
         before = find_revision(snapshot, newest, rollout.from_revision)
         if before.outcome is not RevisionOutcome.FAILED:
             return before
@@ -673,17 +673,19 @@ def _revision_before(
     return target
 
 
-def _is_awaiting_decision(rollout: RolloutVerdict) -> bool:
+def _is_paused_or_in_canary(rollout: RolloutVerdict) -> bool:
     """Return whether a rollout is paused or in a canary step, so that two revisions run."""
-    is_by_degrees = rollout.canary is not None and rollout.canary.step > 0
-    is_running = rollout.state is RolloutState.RUNNING and is_by_degrees
+    is_canary = rollout.canary is not None and rollout.canary.step > 0
+    is_running = rollout.state is RolloutState.RUNNING and is_canary
     return is_running or rollout.state is RolloutState.PAUSED
 
 
 def _check_references(project: ProjectSpec, service: ServiceSpec) -> None:
     """Refuse a revision that needs a network, volume, config or secret that is gone."""
     try:
-        check_project(_without_old_options(dataclasses.replace(project, services=(service,))))
+        check_project(
+            _without_stored_network_options(dataclasses.replace(project, services=(service,)))
+        )
     except InvalidRequest as error:
         raise FailedPrecondition(
             f"the older revision can no longer run: {error.message}",
@@ -694,7 +696,9 @@ def _check_references(project: ProjectSpec, service: ServiceSpec) -> None:
 # --- shared ---
 
 
-def _current_project(snapshot: Snapshot, project: str, call: WriteContext) -> ProjectRecord | None:
+def _load_project_for_write(
+    snapshot: Snapshot, project: str, call: WriteContext
+) -> ProjectRecord | None:
     """Return a project as it is, if there is one.
 
     Raises:
@@ -713,13 +717,13 @@ def _writable_project(snapshot: Snapshot, project: str, call: WriteContext) -> P
     Raises:
         DrayError: It does not exist, is being removed, or is not what the caller has read.
     """
-    _current_project(snapshot, check_project_name(project), call)
+    _load_project_for_write(snapshot, check_project_name(project), call)
     record = find_project(snapshot, project)
-    _refuse_removing(record)
+    _refuse_if_being_removed(record)
     return record
 
 
-def _refuse_removing(record: ProjectRecord | None) -> None:
+def _refuse_if_being_removed(record: ProjectRecord | None) -> None:
     if record is not None and record.is_removing:
         raise FailedPrecondition(
             f"project {record.spec.name} is being removed", hint="wait until it is removed"
@@ -731,7 +735,7 @@ def _services_reply_maker(reply: type[Any]) -> ReplyMaker:
     return lambda revision, changes: reply(revision=revision, services=changes)
 
 
-def _with_force(service: ServiceSpec, force: int) -> ServiceSpec:
+def _with_force_counter(service: ServiceSpec, force: int) -> ServiceSpec:
     """Return a service with a `force` counter; changing it replaces all tasks."""
     if service.task.force == force:
         return service

@@ -45,9 +45,11 @@ def run_service(
     job = ServiceKey(project, service)
     _check_concurrent_runs(snapshot, job)
     run = JobRun(service, next_run_number(snapshot, job))
-    asked = dataclasses.replace(record, spec=apply_run_options(record.spec, options), by=call.by)
+    requested = dataclasses.replace(
+        record, spec=apply_run_options(record.spec, options), by=call.by
+    )
     run_record = dataclasses.replace(
-        build_run_service(asked, run, call.now_unix_s), request_id=call.request_id
+        build_run_service(requested, run, call.now_unix_s), request_id=call.request_id
     )
     task = dataclasses.replace(run_record.spec.task, container_name=options.name)
     run_record = dataclasses.replace(
@@ -56,7 +58,7 @@ def run_service(
     key = ServiceKey(project, run_record.spec.name)
     after = dataclasses.replace(snapshot, services={**snapshot.services, key: run_record})
     compares = [Compare(project_key(project), CompareField.MOD_REVISION, revision)]
-    operations: list[Operation] = [_put(key, run_record)]
+    operations: list[Operation] = [_put_run_record(key, run_record)]
     user = snapshot.users.get(call.by)
     if check_quota(snapshot, after, project, user) and user is not None:
         operations.append(Put(user_key(user.name), encode(user)))
@@ -79,17 +81,19 @@ def stop_run(snapshot: Snapshot, project: str, name: str, call: WriteContext) ->
     run = record.spec.dray.run if record is not None else None
     if record is None or run is None:
         raise NotFound(f"run {name!r:.100} of project {project} is not running", hint="`dray jobs`")
-    same = (_compare_unchanged(snapshot, service_key(key)),)
+    compares = (_compare_unchanged(snapshot, service_key(key)),)
     if run.stopped:
-        return Draft(same, (), snapshot, StopRunResponse(), project)
+        return Draft(compares, (), snapshot, StopRunResponse(), project)
     stopped = dataclasses.replace(run, stopped=f"{call.by or 'somebody'} stopped it")
     dray = dataclasses.replace(record.spec.dray, run=stopped)
-    ending = dataclasses.replace(record, spec=dataclasses.replace(record.spec, dray=dray))
-    after = dataclasses.replace(snapshot, services={**snapshot.services, key: ending})
-    return Draft(same, (_put(key, ending),), after, StopRunResponse(), project)
+    stopped_record = dataclasses.replace(record, spec=dataclasses.replace(record.spec, dray=dray))
+    after = dataclasses.replace(snapshot, services={**snapshot.services, key: stopped_record})
+    return Draft(
+        compares, (_put_run_record(key, stopped_record),), after, StopRunResponse(), project
+    )
 
 
-def _put(key: ServiceKey, record: ServiceRecord) -> Put:
+def _put_run_record(key: ServiceKey, record: ServiceRecord) -> Put:
     value = encode(record)
     if len(value) > 2 * SERVICE_SPEC_BYTES_MAX:
         raise InvalidRequest(f"the run is too large: {len(value)} bytes")

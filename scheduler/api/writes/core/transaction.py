@@ -76,8 +76,8 @@ __all__ = ["REVISIONS_BYTES_MAX", "ReplyMaker", "ServiceEdit", "project_draft"]
 COUNTERS_MAX: Final = 10_000  # services that a project ever had and whose numbers are remembered
 REVISIONS_BYTES_MAX: Final = 268_435_456  # of all kept environments of a project, or two revisions
 _OPERATIONS_MAX: Final = TXN_KEYS_MAX - 1  # one stores the response
-_BYTES_MAX: Final = 983_040  # of a transaction's 1 MiB; the rest is for the response
-_RECORD_BYTES_MAX: Final = 655_360  # a project without its services, beside a long answer
+_TXN_PAYLOAD_BYTES_MAX: Final = 983_040  # of a transaction's 1 MiB; the rest is for the response
+_PROJECT_RECORD_BYTES_MAX: Final = 655_360  # without services; leaves space for the response
 _STATIC_ADDRESSES_MAX: Final = 100  # in one change; each needs a comparison in its transaction
 
 ReplyMaker = Callable[[int, tuple[ServiceChange, ...]], Any]
@@ -137,15 +137,21 @@ class _ProjectWrite:
         self._snapshot = snapshot
         self._project = project
         self._call = call
-        self._record = snapshot.projects.get(project)
-        self._revision = snapshot.mod_revisions.get(project_key(project), StoreRevision(0))
-        counters = self._record.counters if self._record else ()
-        self._numbers = {counter.service: counter.service_revision for counter in counters}
+        self._stored_project = snapshot.projects.get(project)
+        self._project_revision = snapshot.mod_revisions.get(project_key(project), StoreRevision(0))
+        counters = self._stored_project.counters if self._stored_project else ()
+        self._last_revision_by_service = {
+            counter.service: counter.service_revision for counter in counters
+        }
         self._services: dict[ServiceKey, ServiceRecord | None] = {}  # changed ones; None: removed
-        self._encoded: dict[ServiceKey, bytes | None] = {}  # of new revisions, where it is certain
-        self._vips: dict[str, ServiceKey | None] = {}  # new owners; None: released
+        self._encoded_records: dict[
+            ServiceKey, bytes | None
+        ] = {}  # of new revisions, where it is certain
+        self._changed_address_owners: dict[
+            str, ServiceKey | None
+        ] = {}  # new owners; None: released
         self._has_new_ports = False  # or routes
-        self._takes_quota = False
+        self._increases_quota_usage = False
         self._outcomes = Outcomes(snapshot, call.observed_outcome)
 
     # --- services ---
@@ -156,21 +162,21 @@ class _ProjectWrite:
         old = self._snapshot.services.get(key)
         before = old.revision if old else 0
         if edit.spec is not None:
-            number = self._put(key, old, edit, edit.spec)
+            number = self._add_revision(key, old, edit, edit.spec)
             return ServiceChange(name, edit.kind, number, before, edit.changes)
         if edit.kind is ChangeKind.REMOVED:
             self._services[key] = None
             if old is not None and old.vip:
-                self._vips[old.vip] = None
+                self._changed_address_owners[old.vip] = None
         return ServiceChange(name, edit.kind, before, before)
 
-    def _put(
+    def _add_revision(
         self, key: ServiceKey, old: ServiceRecord | None, edit: ServiceEdit, spec: ServiceSpec
     ) -> ServiceRevision:
         """Give a service its next revision, and return its number."""
         check_static_addresses(self._snapshot, spec)
-        last = max(self._numbers.get(key.service, 0), old.revision if old else 0)
-        number = self._numbers[key.service] = ServiceRevision(last + 1)
+        last = max(self._last_revision_by_service.get(key.service, 0), old.revision if old else 0)
+        number = self._last_revision_by_service[key.service] = ServiceRevision(last + 1)
         record = ServiceRecord(
             self._project,
             spec,
@@ -182,7 +188,7 @@ class _ProjectWrite:
             self._call.by,
             edit.is_restart,
         )
-        self._encoded[key] = _validate_and_encode(record)
+        self._encoded_records[key] = _validate_and_encode(record)
         self._services[key] = record
         self._has_new_ports |= not _exclusive_claims(spec) <= (
             _exclusive_claims(old.spec) if old else set()
@@ -193,13 +199,13 @@ class _ProjectWrite:
         """Return the virtual address that a service has from now on; empty: none."""
         if not has_vip(spec):
             if old:
-                self._vips[old] = None
+                self._changed_address_owners[old] = None
             return ""
         if old:
             return old
-        taken = {**self._snapshot.vips, **self._vips}
+        taken = {**self._snapshot.vips, **self._changed_address_owners}
         address = allocate_vip(self._snapshot.cluster.vip_range_cidr, taken, key)
-        self._vips[address] = key
+        self._changed_address_owners[address] = key
         return address
 
     # --- the transaction ---
@@ -208,26 +214,30 @@ class _ProjectWrite:
         self, record: ProjectRecord, changes: tuple[ServiceChange, ...], reply_of: ReplyMaker
     ) -> Draft:
         """Return the whole write."""
-        unchanged = Compare(project_key(self._project), CompareField.MOD_REVISION, self._revision)
-        if not self._services and record == self._record:
-            reply = reply_of(self._revision, changes)
+        unchanged = Compare(
+            project_key(self._project), CompareField.MOD_REVISION, self._project_revision
+        )
+        if not self._services and record == self._stored_project:
+            reply = reply_of(self._project_revision, changes)
             return Draft((unchanged,), (), self._snapshot, reply, self._project)
         in_use = self._call.in_use or self._kept_revisions
         # An address that was just chosen may be one that was taken for the service before.
         static = static_address_claims(self._snapshot, self._project, self._services, in_use)
-        self._vips = {**static, **self._vips}
+        self._changed_address_owners = {**static, **self._changed_address_owners}
         written = self._with_metadata(record)
         after = self._resulting_snapshot(written)
         user = self._snapshot.users.get(self._call.by)
-        self._takes_quota = check_quota(self._snapshot, after, self._project, user)
+        self._increases_quota_usage = check_quota(self._snapshot, after, self._project, user)
         put = Put(project_key(self._project), encode(written))
-        if len(put.value) > _RECORD_BYTES_MAX and written.undo is not None:  # it is dispensable
+        if (
+            len(put.value) > _PROJECT_RECORD_BYTES_MAX and written.undo is not None
+        ):  # it is dispensable
             written = dataclasses.replace(written, undo=None)
             put, after = Put(put.key, encode(written)), self._resulting_snapshot(written)
-        if len(put.value) > _RECORD_BYTES_MAX:
+        if len(put.value) > _PROJECT_RECORD_BYTES_MAX:
             raise ResourceExhausted(
                 f"project {self._project} has {len(put.value)} bytes without its services; "
-                f"the limit is {_RECORD_BYTES_MAX}",
+                f"the limit is {_PROJECT_RECORD_BYTES_MAX}",
                 hint=(
                     "it has too many networks, volumes, configs and secrets: split it into two "
                     "projects"
@@ -237,27 +247,30 @@ class _ProjectWrite:
         services = self._service_writes(environments)
         outdated = chain(self._prune_revisions(after), self._prune_contents(written))
         guards = [Put(PORTS, self._project.encode())] if self._has_new_ports else []
-        if user is not None and self._takes_quota:
+        if user is not None and self._increases_quota_usage:
             guards.append(Put(user_key(user.name), encode(user)))
-        operations = (put, *guards, *services, *self._address_writes(self._vips))
+        operations = (put, *guards, *services, *self._address_writes(self._changed_address_owners))
         draft = Draft(
-            (unchanged, *self._compares(self._vips)),
+            (unchanged, *self._guard_compares(self._changed_address_owners)),
             operations,
             after,
             reply_of(0, changes),
             self._project,
             tuple(environments.ahead),
         )
-        if len(operations) <= _OPERATIONS_MAX and sum(map(size_of, operations)) <= _BYTES_MAX:
+        if (
+            len(operations) <= _OPERATIONS_MAX
+            and sum(map(size_of, operations)) <= _TXN_PAYLOAD_BYTES_MAX
+        ):
             spare = islice(outdated, _OPERATIONS_MAX - len(operations))
             return dataclasses.replace(draft, operations=(*operations, *spare))
-        return self._split(draft, (put, *guards), (*services, *outdated))
+        return self._split_into_staged(draft, (put, *guards), (*services, *outdated))
 
     def _with_metadata(self, record: ProjectRecord) -> ProjectRecord:
         """Return the project's record with its revision counters, times and call."""
         counters = tuple(
             RevisionCounter(name, ServiceRevision(number))
-            for name, number in sorted(self._numbers.items())
+            for name, number in sorted(self._last_revision_by_service.items())
         )
         if len(counters) > COUNTERS_MAX:
             raise ResourceExhausted(
@@ -269,13 +282,15 @@ class _ProjectWrite:
         return dataclasses.replace(
             record,
             counters=counters,
-            created_unix_s=self._record.created_unix_s if self._record else now_unix_s,
+            created_unix_s=self._stored_project.created_unix_s
+            if self._stored_project
+            else now_unix_s,
             updated_unix_s=now_unix_s,
             request_id=self._call.request_id,
             by=self._call.by,
         )
 
-    def _split(
+    def _split_into_staged(
         self, draft: Draft, first: tuple[Operation, ...], others: tuple[Operation, ...]
     ) -> Draft:
         """Split an oversized write into staged parts that take effect atomically.
@@ -286,44 +301,44 @@ class _ProjectWrite:
         new_vips = {record.vip for record in self._services.values() if record is not None}
         before = map(self._snapshot.services.get, self._services)
         released = {old.vip for old in before if old is not None}
-        taken: dict[str, ServiceKey | None] = {}
-        given_up: dict[str, ServiceKey | None] = {}
-        named: dict[str, ServiceKey | None] = {}
-        for address, owner in self._vips.items():
+        claimed: dict[str, ServiceKey | None] = {}
+        freed: dict[str, ServiceKey | None] = {}
+        static: dict[str, ServiceKey | None] = {}
+        for address, owner in self._changed_address_owners.items():
             if address in new_vips:
-                taken[address] = owner
+                claimed[address] = owner
             elif owner is None and address in released:
-                given_up[address] = owner
+                freed[address] = owner
             else:
-                named[address] = owner
-        if len(named) > _STATIC_ADDRESSES_MAX:
+                static[address] = owner
+        if len(static) > _STATIC_ADDRESSES_MAX:
             raise ResourceExhausted(
-                f"{len(named)} addresses that files name (`ipv4_address`) change at once; "
+                f"{len(static)} addresses that files name (`ipv4_address`) change at once; "
                 f"the limit is {_STATIC_ADDRESSES_MAX}",
                 hint="deploy some of the services first: `dray up SERVICE…`",
             )
         puts = {
             operation.key: operation
-            for operation in self._address_writes(taken)
+            for operation in self._address_writes(claimed)
             if isinstance(operation, Put)
         }
         return dataclasses.replace(
             draft,
-            compares=(draft.compares[0], *self._compares(named)),
-            operations=(*first, *self._address_writes(named)),
+            compares=(draft.compares[0], *self._guard_compares(static)),
+            operations=(*first, *self._address_writes(static)),
             claims=tuple(
-                (self._address_compare(address), puts[vip_key(address)]) for address in taken
+                (self._address_compare(address), puts[vip_key(address)]) for address in claimed
             ),
-            staged=(*others, *self._address_writes(given_up)),
+            staged=(*others, *self._address_writes(freed)),
         )
 
-    def _compares(self, addresses: Iterable[str]) -> list[Compare]:
+    def _guard_compares(self, addresses: Iterable[str]) -> list[Compare]:
         """Return what must still hold of addresses, of ports, and of the quota."""
         compares = [self._address_compare(address) for address in addresses]
         if self._has_new_ports:  # nobody else has published one since the snapshot
             last = self._snapshot.mod_revisions.get(PORTS, StoreRevision(0))
             compares.append(Compare(PORTS, CompareField.MOD_REVISION, last))
-        if self._takes_quota:  # its user has changed no other project since the snapshot
+        if self._increases_quota_usage:  # its user has changed no other project since the snapshot
             key = user_key(self._call.by)
             last = self._snapshot.mod_revisions.get(key, StoreRevision(0))
             compares.append(Compare(key, CompareField.MOD_REVISION, last))
@@ -344,7 +359,7 @@ class _ProjectWrite:
             if record is None:
                 operations.append(Delete(service_key(key)))
             else:
-                value = self._encoded[key] or environments.encoded(record)
+                value = self._encoded_records[key] or environments.encoded(record)
                 operations.append(Put(service_key(key), value))
         return operations
 
@@ -391,14 +406,14 @@ class _ProjectWrite:
         for key, numbers in self._older_revisions.items():
             newest = self._snapshot.services.get(key)
             kept = [older for older in numbers if newest is None or older != newest.revision]
-            more = len(kept) - self._older_revisions_to_keep(key)
-            if more <= 0:
+            excess = len(kept) - self._older_revisions_to_keep(key)
+            if excess <= 0:
                 continue
             rollout = self._snapshot.rollouts.get(key)
             needed = {*in_use(key), *((rollout.from_revision,) if rollout else ())}
             needed |= {*ended.get(key, ()), undone.get(key.service, 0)}
             needed |= self._revert_target_revisions(after, key)
-            for number in sorted(kept)[:more]:
+            for number in sorted(kept)[:excess]:
                 if number not in needed:
                     yield Delete(revision_key(key, number))
 
@@ -417,17 +432,21 @@ class _ProjectWrite:
         if self._services.get(key, self._snapshot.services.get(key)) is None:
             return 0
         newest_ones = 2 if self._services.get(key) and key in self._snapshot.services else 1
-        kept_max = min(self._snapshot.cluster.limits.revisions_max, self._affordable_revisions)
+        kept_max = min(
+            self._snapshot.cluster.limits.revisions_max, self._revisions_within_size_limit
+        )
         return max(0, kept_max - newest_ones)
 
     @cached_property
-    def _affordable_revisions(self) -> int:
+    def _revisions_within_size_limit(self) -> int:
         """How many revisions of each service fit in the store, given large environments."""
         snapshot = self._snapshot
         names = services_of(snapshot, self._project)
         keys = (service_key(ServiceKey(self._project, name)) for name in names)
-        apart = {snapshot.environment_keys.get(key) for key in keys} - {None}
-        size_bytes = sum(environment_bytes(snapshot.environments[key]) for key in apart if key)
+        shared_keys = {snapshot.environment_keys.get(key) for key in keys} - {None}
+        size_bytes = sum(
+            environment_bytes(snapshot.environments[key]) for key in shared_keys if key
+        )
         return max(2, REVISIONS_BYTES_MAX // max(1, size_bytes))
 
     @cached_property
@@ -449,7 +468,7 @@ class _ProjectWrite:
         What was stored after the project's last write may be another call's, which has yet to
         refer to it.
         """
-        before = self._record.contents if self._record else ()
+        before = self._stored_project.contents if self._stored_project else ()
         undone = written.undo.contents if written.undo else ()
         needed = {
             content_key(self._project, ref.kind, ref.key, ref.digest)
@@ -457,7 +476,10 @@ class _ProjectWrite:
         }
         prefix = prefix_of(Kind.CONTENT, self._project)
         for key in self._snapshot.contents:
-            is_old = self._snapshot.mod_revisions.get(key, self._revision) < self._revision
+            is_old = (
+                self._snapshot.mod_revisions.get(key, self._project_revision)
+                < self._project_revision
+            )
             if key.startswith(prefix) and is_old and key not in needed:
                 yield Delete(key)
 
@@ -473,12 +495,12 @@ def _validate_and_encode(record: ServiceRecord) -> bytes | None:
     if any(not variable.name for variable in variables):
         field = f"services.{name}.environment"
         raise InvalidRequest(f"{field} has a variable without a name", context={"field": field})
-    apart_bytes = environment_bytes(variables)
-    is_small = apart_bytes < SHARED_BYTES_MIN
+    variables_bytes = environment_bytes(variables)
+    is_small = variables_bytes < SHARED_BYTES_MIN
     value = encode(record if is_small else with_environment(record, ()))
-    size_bytes = len(value) + (0 if is_small else apart_bytes)
+    size_bytes = len(value) + (0 if is_small else variables_bytes)
     if size_bytes > SERVICE_SPEC_BYTES_MAX:
-        raise service_too_large_error(name, size_bytes, apart_bytes)
+        raise service_too_large_error(name, size_bytes, variables_bytes)
     return value if is_small else None
 
 

@@ -63,7 +63,7 @@ def recover_volume(
     if node:
         pin = _choose_copy(snapshot, nodes, old, find_node(snapshot, node).node_id, call)
     else:
-        pin = _give_up_copy(snapshot, nodes, old)
+        pin = _abandon_lost_copy(snapshot, nodes, old)
     stale = sorted(
         snapshot.nodes[node_id].name for node_id in nodes_with_stale_copy(snapshot, nodes, pin)
     )
@@ -77,7 +77,7 @@ def recovery_notes(snapshot: Snapshot, nodes: Nodes, project: str) -> Iterator[s
     """Yield the volumes of a project that still wait for a lost node."""
     waiting = (
         pin
-        for pin in _pins_of(snapshot, project)
+        for pin in _volume_pins_of(snapshot, project)
         if is_node_lost(snapshot, nodes, pin.node_id) and not (pin.is_given_up or pin.is_removed)
     )
     for pin in islice(waiting, _LISTED_VOLUMES_MAX):
@@ -85,14 +85,14 @@ def recovery_notes(snapshot: Snapshot, nodes: Nodes, project: str) -> Iterator[s
         yield f"volume {label} is still lost with {node}: `dray volume recover {label}`"
 
 
-def _pins_of(snapshot: Snapshot, project: str) -> list[VolumePin]:
+def _volume_pins_of(snapshot: Snapshot, project: str) -> list[VolumePin]:
     pins = (pin for pin in snapshot.volume_pins.values() if pin.project == project)
     return sorted((pin for pin in pins if not pin.export), key=lambda pin: pin.volume)
 
 
 def _find_pin(snapshot: Snapshot, nodes: Nodes, project: str, volume: str) -> VolumePin:
     """Return the pin that a user names; of the volumes of several replicas, the only lost one."""
-    record, pins = snapshot.projects.get(project), _pins_of(snapshot, project)
+    record, pins = snapshot.projects.get(project), _volume_pins_of(snapshot, project)
     names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
     name = names.get(volume, volume)
     matches = [pin for pin in pins if pin.volume == name or could_expand_to(name, pin.volume)]
@@ -112,7 +112,7 @@ def _find_pin(snapshot: Snapshot, nodes: Nodes, project: str, volume: str) -> Vo
     return matches[0]
 
 
-def _give_up_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> VolumePin:
+def _abandon_lost_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> VolumePin:
     if pin.is_removed:
         return pin
     if is_node_lost(snapshot, nodes, pin.node_id):

@@ -51,10 +51,10 @@ TOKEN_TTL_DEFAULT_S: Final = 86_400.0
 _TOKEN_TTL_MIN_S: Final = 60.0
 _TOKEN_TTL_MAX_S: Final = 30 * 86_400.0
 _TOKENS_MAX: Final = 100  # each is a certificate that every scheduler trusts
-_USES_MAX: Final = 1_000
+_TOKEN_USES_MAX: Final = 1_000
 _USERS_MAX: Final = 1_000
-_PATTERNS_MAX: Final = 100
-_USER_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9._@-]{0,61}[a-z0-9])?")
+_PROJECT_PATTERNS_MAX: Final = 100
+_USER_NAME_PATTERN: Final = re.compile(r"[a-z0-9]([a-z0-9._@-]{0,61}[a-z0-9])?")
 _PROJECT_PATTERN: Final = re.compile(r"[a-z0-9*_-]{1,63}")
 
 
@@ -86,33 +86,33 @@ def add_token(
     ttl_s = TOKEN_TTL_DEFAULT_S if ttl_s is None else ttl_s
     if not _TOKEN_TTL_MIN_S <= ttl_s <= _TOKEN_TTL_MAX_S:
         raise InvalidRequest("a token lasts between a minute and 30 days")
-    if uses_max is not None and not 1 <= uses_max <= _USES_MAX:
-        raise InvalidRequest(f"a token can be used 1 to {_USES_MAX} times")
+    if uses_max is not None and not 1 <= uses_max <= _TOKEN_USES_MAX:
+        raise InvalidRequest(f"a token can be used 1 to {_TOKEN_USES_MAX} times")
     if (token.kind is TokenKind.USER) is not bool(token.user):
         raise InvalidRequest("a token for a person names the user, one for machines none")
     if token.user and token.user not in snapshot.users:
         raise NotFound("there is no such user", hint="`dray user add` adds them first")
     if uses_max is None and token.kind is TokenKind.USER:
         uses_max = 1
-    ended = [key for key, stored in snapshot.tokens.items() if not stored.token.admits(now)]
-    if len(snapshot.tokens) - len(ended) >= _TOKENS_MAX:
+    invalid_ids = [key for key, stored in snapshot.tokens.items() if not stored.token.admits(now)]
+    if len(snapshot.tokens) - len(invalid_ids) >= _TOKENS_MAX:
         raise FailedPrecondition(
             f"there are {_TOKENS_MAX} tokens already", hint="`dray token ls`, `dray token rm`"
         )
     if len(snapshot.tokens) < _TOKENS_MAX:  # a wrong clock can make a token look expired
-        ended = [key for key in ended if snapshot.tokens[key].token.uses_left == 0]
-    made = dataclasses.replace(
+        invalid_ids = [key for key in invalid_ids if snapshot.tokens[key].token.uses_left == 0]
+    issued = dataclasses.replace(
         token, created_unix_s=now, expires_unix_s=now + ttl_s, uses_left=uses_max
     )
-    record = dataclasses.replace(record, token=made)
-    tokens = {key: stored for key, stored in snapshot.tokens.items() if key not in ended}
-    operations: list[Operation] = [Put(token_key(made.token_id), encode(record))]
-    operations += [Delete(token_key(token_id)) for token_id in ended[:_TOKENS_MAX]]
+    record = dataclasses.replace(record, token=issued)
+    tokens = {key: stored for key, stored in snapshot.tokens.items() if key not in invalid_ids}
+    operations: list[Operation] = [Put(token_key(issued.token_id), encode(record))]
+    operations += [Delete(token_key(token_id)) for token_id in invalid_ids[:_TOKENS_MAX]]
     return Draft(
-        (Compare(token_key(made.token_id), CompareField.MOD_REVISION, StoreRevision(0)),),
+        (Compare(token_key(issued.token_id), CompareField.MOD_REVISION, StoreRevision(0)),),
         tuple(operations),
-        dataclasses.replace(snapshot, tokens={**tokens, made.token_id: record}),
-        CreateTokenResponse(token=made, authority=authority),
+        dataclasses.replace(snapshot, tokens={**tokens, issued.token_id: record}),
+        CreateTokenResponse(token=issued, authority=authority),
     )
 
 
@@ -129,13 +129,16 @@ def use_token(snapshot: Snapshot, token_id: str, reply: Any, call: WriteContext)
         )
     if record.token.uses_left is None:
         return Draft((), (), snapshot, reply)
-    left = dataclasses.replace(record.token, uses_left=record.token.uses_left - 1)
-    used = dataclasses.replace(record, token=left)
+    counted = dataclasses.replace(record.token, uses_left=record.token.uses_left - 1)
+    used = dataclasses.replace(record, token=counted)
     key = token_key(token_id)
-    noted = certificate_issued_txn(snapshot, record.token.user, call.now_unix_s)
+    issued_txn = certificate_issued_txn(snapshot, record.token.user, call.now_unix_s)
     return Draft(
-        (Compare(key, CompareField.MOD_REVISION, snapshot.mod_revisions[key]), *noted.compares),
-        (Put(key, encode(used)), *noted.operations),
+        (
+            Compare(key, CompareField.MOD_REVISION, snapshot.mod_revisions[key]),
+            *issued_txn.compares,
+        ),
+        (Put(key, encode(used)), *issued_txn.operations),
         dataclasses.replace(snapshot, tokens={**snapshot.tokens, token_id: used}),
         reply,
     )
@@ -226,21 +229,21 @@ def set_user(snapshot: Snapshot, wanted: User, call: WriteContext) -> Draft:
     key = user_key(wanted.name)
     revision = snapshot.mod_revisions.get(key, StoreRevision(0))
     check_revision(f"the user {wanted.name}", call.if_revision, revision)
-    known = snapshot.users.get(wanted.name)
-    if known is None and len(snapshot.users) >= _USERS_MAX:
+    existing = snapshot.users.get(wanted.name)
+    if existing is None and len(snapshot.users) >= _USERS_MAX:
         raise FailedPrecondition(f"there are {_USERS_MAX} users already")
-    if known is not None and known.role is Role.ADMIN and wanted.role is not Role.ADMIN:
+    if existing is not None and existing.role is Role.ADMIN and wanted.role is not Role.ADMIN:
         _refuse_last_admin(snapshot, wanted.name)
     now = call.now_unix_s
     quota = wanted.quota
-    if quota is None and known is not None and known.role is wanted.role:
-        quota = known.quota
+    if quota is None and existing is not None and existing.role is wanted.role:
+        quota = existing.quota
     user = dataclasses.replace(
         wanted,
         quota=None if quota == Quota() else quota,
-        created_unix_s=known.created_unix_s if known else now,
-        valid_from_unix_s=known.valid_from_unix_s if known else now,
-        certified_unix_s=known.certified_unix_s if known else 0.0,
+        created_unix_s=existing.created_unix_s if existing else now,
+        valid_from_unix_s=existing.valid_from_unix_s if existing else now,
+        certified_unix_s=existing.certified_unix_s if existing else 0.0,
     )
     return Draft(
         (Compare(key, CompareField.MOD_REVISION, revision),),
@@ -257,10 +260,10 @@ def remove_user(snapshot: Snapshot, name: str) -> Draft:
         NotFound: There is none of this name.
         FailedPrecondition: Nobody would be left to administer the cluster.
     """
-    known = snapshot.users.get(name)
-    if known is None:
+    existing = snapshot.users.get(name)
+    if existing is None:
         raise NotFound("there is no such user", hint="`dray user ls` lists them")
-    if known.role is Role.ADMIN:
+    if existing.role is Role.ADMIN:
         _refuse_last_admin(snapshot, name)
     key = user_key(name)
     tokens = [token_id for token_id, record in snapshot.tokens.items() if record.token.user == name]
@@ -274,7 +277,7 @@ def remove_user(snapshot: Snapshot, name: str) -> Draft:
 
 
 def _check_user(user: User) -> None:
-    if not _USER_NAME.fullmatch(user.name):
+    if not _USER_NAME_PATTERN.fullmatch(user.name):
         raise InvalidRequest(
             f"{user.name!r} is not a valid user name",
             hint="1 to 63 lower-case letters, digits, '.', '_', '-' or '@'",
@@ -285,8 +288,8 @@ def _check_user(user: User) -> None:
         raise InvalidRequest(
             "name the projects that the deployer may change", hint="'*' means all of them"
         )
-    if len(user.projects) > _PATTERNS_MAX:
-        raise InvalidRequest(f"at most {_PATTERNS_MAX} projects or patterns")
+    if len(user.projects) > _PROJECT_PATTERNS_MAX:
+        raise InvalidRequest(f"at most {_PROJECT_PATTERNS_MAX} projects or patterns")
     for pattern in user.projects:
         if not _PROJECT_PATTERN.fullmatch(pattern):
             raise InvalidRequest(

@@ -40,7 +40,7 @@ def replace(snapshot: Snapshot, new: SigningKey, of_store: SigningKey, call: Wri
     Raises:
         FailedPrecondition: There are too many CAs.
     """
-    record = _record(snapshot)
+    record = _authority_record(snapshot)
     if len(record.cluster) >= _CAS_MAX:
         raise FailedPrecondition(
             f"there are {_CAS_MAX} authorities already",
@@ -53,7 +53,7 @@ def replace(snapshot: Snapshot, new: SigningKey, of_store: SigningKey, call: Wri
     reply = ReplaceAuthorityResponse(
         authorities=describe_cas(changed, call.now_unix_s), managers=blocking_managers
     )
-    return _draft(snapshot, changed, reply)
+    return _authority_draft(snapshot, changed, reply)
 
 
 def retire(
@@ -78,7 +78,7 @@ def retire(
     Raises:
         FailedPrecondition: They do, or the new CA does not sign yet.
     """
-    record = _record(snapshot)
+    record = _authority_record(snapshot)
     active = active_cas(record, call.now_unix_s)
     if active[0] != record.cluster[0]:
         raise FailedPrecondition(
@@ -117,17 +117,17 @@ def retire(
         if is_store_replaced
         else (),
     )
-    return _draft(
+    return _authority_draft(
         snapshot, changed, reply, *(Delete(token_key(token_id)) for token_id in dependents.tokens)
     )
 
 
-def _record(snapshot: Snapshot) -> AuthorityRecord:
+def _authority_record(snapshot: Snapshot) -> AuthorityRecord:
     assert snapshot.authority is not None, "certificates without an authority"
     return snapshot.authority
 
 
-def _draft(
+def _authority_draft(
     snapshot: Snapshot,
     record: AuthorityRecord,
     reply: ReplaceAuthorityResponse | RetireAuthoritiesResponse,

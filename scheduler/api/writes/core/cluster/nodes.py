@@ -40,8 +40,8 @@ __all__ = ["NodeChange", "remove_node", "rotate_gossip_key", "update_node"]
 LABELS_MAX: Final = 256  # labels, and taints, of a node
 LABEL_LENGTH_MAX: Final = 256  # characters of a label's key or value
 GOSSIP_KEYS_MAX: Final = 8  # keys of gossip that nodes accept
-_KEY_BYTES: Final = 32
-_LABEL_KEY: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._/-]*[A-Za-z0-9])?")
+_GOSSIP_KEY_BYTES: Final = 32
+_LABEL_KEY_PATTERN: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._/-]*[A-Za-z0-9])?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +64,7 @@ def update_node(snapshot: Snapshot, name: str, change: NodeChange, call: WriteCo
     record = find_node(snapshot, name)
     refuse_damaged(snapshot, node_id=record.node_id)
     unchanged = _compare_unchanged(snapshot, record, call)
-    _check_change(change)
+    _validate_node_change(change)
     labels = {**dict(record.labels), **dict(change.labels)}
     for key in change.labels_removed:
         labels.pop(key, None)
@@ -121,11 +121,11 @@ def remove_node(
     record = find_node(snapshot, name)
     unchanged = _compare_unchanged(snapshot, record, call)
     if not force and condition is not NodeCondition.DOWN:
-        is_ending = condition in (NodeCondition.AGENT_DOWN, NodeCondition.STALLED)
+        will_be_down = condition in (NodeCondition.AGENT_DOWN, NodeCondition.STALLED)
         raise FailedPrecondition(
             f"node {record.name} is {condition.name.lower().replace('_', ' ')}, not down",
             hint="it counts as down half a minute after its daemon has stopped: try again then"
-            if is_ending
+            if will_be_down
             else "stop its daemon first, or use --force: the data of its volumes is then lost",
         )
     assignment = snapshot.assignments.get(record.node_id)
@@ -175,7 +175,7 @@ def rotate_gossip_key(snapshot: Snapshot, random_bytes: Callable[[int], bytes]) 
     """
     if not snapshot.keyring:
         raise FailedPrecondition("the cluster has no gossip key", hint="run `dray init`")
-    key = GossipKey(_next_key_id(snapshot.keyring), random_bytes(_KEY_BYTES), primary=True)
+    key = GossipKey(_next_key_id(snapshot.keyring), random_bytes(_GOSSIP_KEY_BYTES), primary=True)
     older = [dataclasses.replace(old_key, primary=False) for old_key in snapshot.keyring]
     if len(older) == GOSSIP_KEYS_MAX:
         del older[-2]
@@ -211,9 +211,9 @@ def _compare_unchanged(snapshot: Snapshot, record: NodeRecord, call: WriteContex
     return Compare(key, CompareField.MOD_REVISION, revision)
 
 
-def _check_change(change: NodeChange) -> None:
+def _validate_node_change(change: NodeChange) -> None:
     for key, value in change.labels:
-        if _LABEL_KEY.fullmatch(key) is None or len(key) > LABEL_LENGTH_MAX:
+        if _LABEL_KEY_PATTERN.fullmatch(key) is None or len(key) > LABEL_LENGTH_MAX:
             raise InvalidRequest(
                 f"{key[:100]!r} is not a valid label name",
                 hint="letters, digits, and '._/-' between them",
@@ -224,5 +224,5 @@ def _check_change(change: NodeChange) -> None:
                 f"label {key} has {len(value)} characters; the limit is {LABEL_LENGTH_MAX}"
             )
     for taint in change.taints:
-        if _LABEL_KEY.fullmatch(taint.key) is None or len(taint.key) > LABEL_LENGTH_MAX:
+        if _LABEL_KEY_PATTERN.fullmatch(taint.key) is None or len(taint.key) > LABEL_LENGTH_MAX:
             raise InvalidRequest(f"{taint.key[:100]!r} is not a valid taint name")

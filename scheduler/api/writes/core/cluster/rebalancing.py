@@ -31,7 +31,7 @@ from dray.views import (
 
 __all__ = ["RebalancingChange", "describe_rebalance_run", "update"]
 
-_MINUTES_PER_DAY: Final = 1_440  # of a day
+_MINUTES_PER_DAY: Final = 1_440
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ def update(snapshot: Snapshot, change: RebalancingChange, call: WriteContext) ->
         order = RebalanceOrder(call.request_id, change.start, change.moves_max, call.by)
         after = dataclasses.replace(after, order=order)
     if change.stop:
-        after = dataclasses.replace(after, stopped=_current_run(snapshot, record))
+        after = dataclasses.replace(after, stopped=_latest_run_id(snapshot, record))
     unchanged = Compare(REBALANCING, CompareField.MOD_REVISION, revision)
     return Draft(
         (unchanged,),
@@ -88,7 +88,7 @@ def update(snapshot: Snapshot, change: RebalancingChange, call: WriteContext) ->
     )
 
 
-def _current_run(snapshot: Snapshot, record: RebalancingRecord) -> RequestId | None:
+def _latest_run_id(snapshot: Snapshot, record: RebalancingRecord) -> RequestId | None:
     """Return the id of the latest run, even if the leader has not started it yet; or None."""
     moves = snapshot.moves or MovesRecord()
     if record.order is not None and record.order.run_id != moves.order_id:

@@ -47,7 +47,9 @@ def rotate(snapshot: Snapshot, sealer: Sealer, key: bytes, call: WriteContext) -
             hint="remove the older ones: `dray secrets rotate --finish`",
         )
     changed = next_record(record, sealer, key, call.now_unix_s)
-    return _draft(snapshot, changed, RotateSecretsKeyResponse(keys=describe_secrets_keys(changed)))
+    return _sealing_draft(
+        snapshot, changed, RotateSecretsKeyResponse(keys=describe_secrets_keys(changed))
+    )
 
 
 def retire(snapshot: Snapshot, sealer: Sealer, managers: Iterable[str] = ()) -> Draft:
@@ -82,7 +84,9 @@ def retire(snapshot: Snapshot, sealer: Sealer, managers: Iterable[str] = ()) -> 
     kept = next(key for key in record.keys if key.number == record.sealing)
     bare = dataclasses.replace(kept, content=b"", sealed_by=0)
     changed = dataclasses.replace(record, keys=(bare,))
-    return _draft(snapshot, changed, RetireSecretsKeysResponse(keys=describe_secrets_keys(changed)))
+    return _sealing_draft(
+        snapshot, changed, RetireSecretsKeysResponse(keys=describe_secrets_keys(changed))
+    )
 
 
 def _check_newest_key_is_active(snapshot: Snapshot) -> None:
@@ -102,7 +106,7 @@ def _check_newest_key_is_active(snapshot: Snapshot) -> None:
         )
 
 
-def _draft(
+def _sealing_draft(
     snapshot: Snapshot,
     record: SealingRecord,
     reply: RotateSecretsKeyResponse | RetireSecretsKeysResponse,

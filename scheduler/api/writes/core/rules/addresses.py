@@ -27,12 +27,12 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["allocate_vip", "check_static_addresses", "has_vip", "static_address_claims"]
 
-_VIP_KINDS: Final = frozenset({ServiceModeKind.REPLICATED, ServiceModeKind.GLOBAL})
+_MODES_WITH_VIP: Final = frozenset({ServiceModeKind.REPLICATED, ServiceModeKind.GLOBAL})
 
 
 def has_vip(spec: ServiceSpec) -> bool:
     """Return whether a service has a virtual address."""
-    is_balanced = spec.endpoint_mode is EndpointMode.VIP and spec.mode.kind in _VIP_KINDS
+    is_balanced = spec.endpoint_mode is EndpointMode.VIP and spec.mode.kind in _MODES_WITH_VIP
     return is_balanced and spec.task.network_mode is NetworkMode.CLUSTER
 
 
@@ -51,9 +51,7 @@ def allocate_vip(range_cidr: str, taken: Mapping[str, object], key: ServiceKey) 
     start = int.from_bytes(digest[:8], "big")
     for step in range(min(count, len(taken) + 1)):
         address = str(network[1 + (start + step) % count])
-        if (
-            taken.get(address, key) == key
-        ):  # perhaps taken for it before: `Draft.static_address_claims`
+        if taken.get(address, key) == key:  # it may be reserved for it already: `Draft.claims`
             return address
     raise ResourceExhausted(
         f"all {count} addresses of the services' range {range_cidr} are taken",
@@ -87,7 +85,7 @@ def check_static_addresses(snapshot: Snapshot, spec: ServiceSpec) -> None:
                 )
 
 
-def _static_owners(snapshot: Snapshot, project: str) -> dict[str, ServiceKey]:
+def _static_address_owners(snapshot: Snapshot, project: str) -> dict[str, ServiceKey]:
     """Return the owners of the static addresses that a project's services have claimed."""
     vips = {record.vip for key, record in snapshot.services.items() if key.project == project}
     return {
@@ -125,7 +123,7 @@ def static_address_claims(
         needed |= needed_addresses(snapshot, key, in_use(key)).keys() if record else set()
     owners: dict[str, ServiceKey | None] = {
         address: None
-        for address, owner in _static_owners(snapshot, project).items()
+        for address, owner in _static_address_owners(snapshot, project).items()
         if owner in changed and address not in needed
     }
     for key, record in changed.items():
@@ -136,7 +134,7 @@ def static_address_claims(
             if holder not in (None, key):
                 assert holder is not None, "somebody has it"
                 assert record is not None, "it names the address"
-                _check_free(snapshot, record, address, holder, in_use)
+                _check_address_is_free(snapshot, record, address, holder, in_use)
             owners[address] = key
     # An address kept only for rollback is rewritten: another write may be requesting it now.
     return {
@@ -146,7 +144,7 @@ def static_address_claims(
     }
 
 
-def _check_free(
+def _check_address_is_free(
     snapshot: Snapshot,
     record: ServiceRecord,
     address: str,

@@ -36,15 +36,15 @@ def check_project(spec: ProjectSpec, beside: Collection[str] | None = None) -> N
         InvalidRequest: With the path of the field in `context["field"]`.
     """
     check_project_name(spec.name)
-    _check_unique("services", (check_service_name(service.name) for service in spec.services))
+    _check_unique_names("services", (check_service_name(service.name) for service in spec.services))
     for section in ("networks", "volumes", "configs", "secrets"):
-        _check_unique(section, (entry.key for entry in getattr(spec, section)))
+        _check_unique_names(section, (entry.key for entry in getattr(spec, section)))
     for service in spec.services:
         _check_service(spec, service)
     for section, entries in (("configs", spec.configs), ("secrets", spec.secrets)):
         for entry in entries:
             if len(entry.content) > CONTENT_BYTES_MAX:
-                raise _invalid_field(
+                raise _invalid_field_error(
                     f"{section}.{entry.key}.content",
                     f"has {len(entry.content)} bytes; the limit is {CONTENT_BYTES_MAX}",
                 )
@@ -59,27 +59,27 @@ def check_project(spec: ProjectSpec, beside: Collection[str] | None = None) -> N
 def _check_service(spec: ProjectSpec, service: ServiceSpec) -> None:
     field = f"services.{service.name}"
     if not 0 <= service.mode.replicas <= REPLICAS_MAX:
-        raise _invalid_field(
+        raise _invalid_field_error(
             f"{field}.deploy.replicas", f"{service.mode.replicas} is not from 0 to {REPLICAS_MAX}"
         )
     if service.dray.run is not None:
-        raise _invalid_field(f"{field}.x-dray.run", "can only be set by the cluster")
+        raise _invalid_field_error(f"{field}.x-dray.run", "can only be set by the cluster")
     if not 0 <= (service.dray.failover_delay_s or 0.0) <= FAILOVER_DELAY_MAX_S:
-        raise _invalid_field(f"{field}.x-dray.failover_delay", "must be from 0s to 24h")
+        raise _invalid_field_error(f"{field}.x-dray.failover_delay", "must be from 0s to 24h")
     if service.dray.schedule and service.mode.kind not in JOB_KINDS:
-        raise _invalid_field(
+        raise _invalid_field_error(
             f"{field}.x-dray.schedule", "is for jobs, and this service is not a job"
         )
     if service.dray.schedule not in ("", ONLY_BY_HAND):
         try:
             Schedule.of(service.dray.schedule, service.dray.schedule_timezone)
         except InvalidRequest as error:
-            raise _invalid_field(
+            raise _invalid_field_error(
                 f"{field}.x-dray.schedule", f"has no time: {error.message}"
             ) from error
     container = service.task.container
     if not container.image.reference:
-        raise _invalid_field(f"{field}.image", "is empty")
+        raise _invalid_field_error(f"{field}.image", "is empty")
     mounted = (m.source for m in container.mounts if m.kind is MountKind.VOLUME and m.source)
     used = {
         "networks": (attachment.network for attachment in service.task.networks),
@@ -91,22 +91,22 @@ def _check_service(spec: ProjectSpec, service: ServiceSpec) -> None:
         known = {entry.key for entry in getattr(spec, section)}
         for name in names:
             if name not in known:
-                raise _invalid_field(
+                raise _invalid_field_error(
                     f"{field}.{section}", f"{name!r} is not among the project's {section}"
                 )
 
 
-def _check_unique(section: str, names: Iterable[str]) -> None:
+def _check_unique_names(section: str, names: Iterable[str]) -> None:
     seen: set[str] = set()
     for name in names:
         if not name:
-            raise _invalid_field(section, "has an entry without a name")
+            raise _invalid_field_error(section, "has an entry without a name")
         if name in seen:
-            raise _invalid_field(f"{section}.{name}", "occurs twice")
+            raise _invalid_field_error(f"{section}.{name}", "occurs twice")
         seen.add(name)
 
 
-def _invalid_field(field: str, text: str) -> InvalidRequest:
+def _invalid_field_error(field: str, text: str) -> InvalidRequest:
     return InvalidRequest(f"{field} {text}", context={"field": field})
 
 
@@ -127,13 +127,13 @@ def check_replica_capacity(
         InvalidRequest: The message says how many replicas the cluster can hold.
     """
     nodes, per_node = len(snapshot.nodes), snapshot.cluster.limits.tasks_per_node_max
-    most = nodes * per_node
+    replicas_max = nodes * per_node
     for service in services:
-        if nodes and service.mode.replicas > most:
+        if nodes and service.mode.replicas > replicas_max:
             raise InvalidRequest(
                 f"{service.mode.replicas} replicas of {project}/{service.name}: the cluster has "
-                f"room for {most} ({per_node} on each of {nodes} "
+                f"room for {replicas_max} ({per_node} on each of {nodes} "
                 f"{'node' if nodes == 1 else 'nodes'})",
-                hint=f"ask for at most {most}, or add nodes first",
+                hint=f"ask for at most {replicas_max}, or add nodes first",
                 context={"field": f"services.{service.name}.deploy.replicas"},
             )

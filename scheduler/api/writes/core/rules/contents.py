@@ -33,7 +33,9 @@ __all__ = [
 AUTH_BYTES_MAX: Final = 65_536
 CONTENTS_MAX: Final = 1_000  # configs, secrets and credentials of one project
 _SALT_BYTES: Final = 16
-_REGISTRY: Final = re.compile(r"[A-Za-z0-9.-]{1,253}(:[0-9]{1,5})?|\[[0-9a-fA-F:]+\](:[0-9]{1,5})?")
+_REGISTRY_HOST_PATTERN: Final = re.compile(
+    r"[A-Za-z0-9.-]{1,253}(:[0-9]{1,5})?|\[[0-9a-fA-F:]+\](:[0-9]{1,5})?"
+)
 
 StoredContents: TypeAlias = Mapping[tuple[ContentKind, str], ContentRecord]
 """The stored contents: the project's by kind and key, other projects' by kind and "name:…"."""
@@ -132,7 +134,7 @@ def _merge_credentials(given: Mapping[str, bytes], known: StoredContents) -> dic
         if kind is ContentKind.REGISTRY_AUTH
     }
     for registry, auth in given.items():
-        if _REGISTRY.fullmatch(registry) is None:
+        if _REGISTRY_HOST_PATTERN.fullmatch(registry) is None:
             raise InvalidRequest(f"{registry[:100]!r} is not a registry host")
         if len(auth) > AUTH_BYTES_MAX:
             raise InvalidRequest(

@@ -18,11 +18,13 @@ def with_pins(spec: ProjectSpec, before: Mapping[str, ServiceRecord]) -> Project
     Raises:
         InvalidRequest: A pin is not a digest.
     """
-    services = tuple(_with_pin(service, before.get(service.name)) for service in spec.services)
+    services = tuple(
+        _with_image_pin(service, before.get(service.name)) for service in spec.services
+    )
     return dataclasses.replace(spec, services=services)
 
 
-def _with_pin(service: ServiceSpec, record: ServiceRecord | None) -> ServiceSpec:
+def _with_image_pin(service: ServiceSpec, record: ServiceRecord | None) -> ServiceSpec:
     pin = service.image_pin
     if pin is not None and not is_digest(pin.digest):
         field = f"services.{service.name}.image_pin"

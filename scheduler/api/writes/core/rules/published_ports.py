@@ -51,21 +51,18 @@ def assign_published_ports(
         if key.project != project or key.service not in names
     }
     others = {owner: _with_reserved_ports(owner, spec) for owner, spec in others.items()}
-    _check_host_ports(
+    _check_host_port_conflicts(
         others,
         project,
-        [
-            _with_reserved_ports(f"{project}/{spec_asked.name}", spec_asked)
-            for spec_asked in requested
-        ],
+        [_with_reserved_ports(f"{project}/{service.name}", service) for service in requested],
     )
-    _check_routes(others, project, requested)
+    _check_route_conflicts(others, project, requested)
     check_route_limits(snapshot, project, requested)
     taken: _PortOwners = {}
     for owner, spec in others.items():
         _reserve_ports(taken, owner, spec.ports)
     for service in requested:
-        fixed = [port for port in service.ports if not _is_dynamic(port)]
+        fixed = [port for port in service.ports if not _is_dynamic_port(port)]
         _reserve_ports(taken, f"{project}/{service.name}", fixed)
     for spec in (*others.values(), *requested):
         for port in spec.ports:
@@ -83,7 +80,7 @@ def _with_reserved_ports(owner: str, spec: ServiceSpec) -> ServiceSpec:
     return with_ports_of_proxy(ServiceKey(*owner.split("/", 1)), spec)
 
 
-def _check_routes(
+def _check_route_conflicts(
     others: Mapping[str, ServiceSpec], project: str, requested: list[ServiceSpec]
 ) -> None:
     """Refuse a host name and path that another service has.
@@ -103,7 +100,7 @@ def _check_routes(
             )
 
 
-def _is_dynamic(port: PublishedPort) -> bool:
+def _is_dynamic_port(port: PublishedPort) -> bool:
     """Return whether dray chooses the port, of all or of a range. With `mode: host` Docker does."""
     return port.mode is PublishMode.INGRESS and (not port.published or bool(port.published_end))
 
@@ -112,9 +109,9 @@ def _reserve_ports(taken: _PortOwners, owner: str, ports: Iterable[PublishedPort
     for port in ports:
         if port.mode is not PublishMode.INGRESS or not port.published:
             continue
-        held = taken.setdefault((port.published, port.protocol), Listeners())
-        other = next((name for name in held.on(port.listens_on) if name != owner), "")
-        held.add(port.listens_on, owner)
+        listeners = taken.setdefault((port.published, port.protocol), Listeners())
+        other = next((name for name in listeners.on(port.listens_on) if name != owner), "")
+        listeners.add(port.listens_on, owner)
         if other:
             label = f"{port.published}/{port.protocol.name.lower()}"
             raise AlreadyExists(
@@ -124,7 +121,7 @@ def _reserve_ports(taken: _PortOwners, owner: str, ports: Iterable[PublishedPort
             )
 
 
-def _check_host_ports(
+def _check_host_port_conflicts(
     others: Mapping[str, ServiceSpec], project: str, requested: list[ServiceSpec]
 ) -> None:
     """Refuse a port of single nodes that is published on all of them, and the reverse.
@@ -132,20 +129,20 @@ def _check_host_ports(
     Raises:
         AlreadyExists: No node could give both.
     """
-    everyone = {**others, **{f"{project}/{service.name}": service for service in requested}}
-    held: dict[PublishMode, _PortOwners] = {PublishMode.HOST: {}, PublishMode.INGRESS: {}}
-    for owner, spec in everyone.items():
+    all_services = {**others, **{f"{project}/{service.name}": service for service in requested}}
+    owners_by_mode: dict[PublishMode, _PortOwners] = {PublishMode.HOST: {}, PublishMode.INGRESS: {}}
+    for owner, spec in all_services.items():
         for port in spec.ports:
             if port.published and not port.published_end:
                 key = (port.published, port.protocol)
-                held[port.mode].setdefault(key, Listeners()).add(port.listens_on, owner)
+                owners_by_mode[port.mode].setdefault(key, Listeners()).add(port.listens_on, owner)
     for service in requested:
         for port in service.ports:
             is_host = port.mode is PublishMode.HOST
             mode = PublishMode.INGRESS if is_host else PublishMode.HOST
-            having = held[mode].get((port.published, port.protocol))
-            other = next(having.on(port.listens_on), "") if having else ""
-            if other and not _is_dynamic(port):
+            listeners = owners_by_mode[mode].get((port.published, port.protocol))
+            other = next(listeners.on(port.listens_on), "") if listeners else ""
+            if other and not _is_dynamic_port(port):
                 label = f"{port.published}/{port.protocol.name.lower()}"
                 where = "on nodes (`mode: host`)" if not is_host else "on every node"
                 raise AlreadyExists(
@@ -158,17 +155,17 @@ def _check_host_ports(
 def _assign_dynamic_ports(
     snapshot: Snapshot, key: ServiceKey, service: ServiceSpec, taken: _PortOwners
 ) -> ServiceSpec:
-    if not any(map(_is_dynamic, service.ports)):
+    if not any(map(_is_dynamic_port, service.ports)):
         return service
     old = snapshot.services.get(key)
     kept = list(old.spec.ports) if old else []
     owner = f"{key.project}/{key.service}"
     ports = []
     for port in service.ports:
-        if not _is_dynamic(port):
+        if not _is_dynamic_port(port):
             ports.append(port)
             continue
-        number = next(_candidates(port, kept, taken), 0)
+        number = next(_free_port_candidates(port, kept, taken), 0)
         if not number:
             raise ResourceExhausted(
                 f"there is no free port to publish port {port.target} of {owner} on",
@@ -179,7 +176,7 @@ def _assign_dynamic_ports(
     return dataclasses.replace(service, ports=tuple(ports))
 
 
-def _candidates(
+def _free_port_candidates(
     port: PublishedPort, kept: list[PublishedPort], taken: Collection[_Port]
 ) -> Iterator[int]:
     """Yield free ports for one that was left open: first the one that it had."""

@@ -23,12 +23,12 @@ from dray.views import Role, User
 
 __all__ = ["check_quota"]
 
-_Amounts: TypeAlias = tuple[int, int, int]
+_ResourceAmounts: TypeAlias = tuple[int, int, int]
 """Reserved thousandths of a CPU, reserved bytes of memory, replicas."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Resource:
+class _QuotaResource:
     """A resource that a quota limits.
 
     Attributes:
@@ -44,10 +44,10 @@ class _Resource:
     text: Callable[[int], str]
 
 
-_RESOURCES: Final = (
-    _Resource("cpu_millis", "--cpus", "CPUs", format_cpus),
-    _Resource("memory_bytes", "--memory", "memory", format_bytes),
-    _Resource("replicas", "--replicas", "replicas", str),
+_QUOTA_RESOURCES: Final = (
+    _QuotaResource("cpu_millis", "--cpus", "CPUs", format_cpus),
+    _QuotaResource("memory_bytes", "--memory", "memory", format_bytes),
+    _QuotaResource("replicas", "--replicas", "replicas", str),
 )
 
 
@@ -75,7 +75,7 @@ def check_quota(before: Snapshot, after: Snapshot, project: str, user: User | No
         )
         for store in (before, after)
     )
-    bounds = [getattr(user.quota, kind.field) for kind in _RESOURCES]
+    bounds = [getattr(user.quota, kind.field) for kind in _QUOTA_RESOURCES]
     increases = [
         0 if bound is None else max(0, more - less)
         for bound, more, less in zip(bounds, new, old, strict=True)
@@ -84,7 +84,7 @@ def check_quota(before: Snapshot, after: Snapshot, project: str, user: User | No
         return False
     in_use = _usage_by_project(before, user, calculator)
     excesses, flags = [], []
-    for index, resource in enumerate(_RESOURCES):
+    for index, resource in enumerate(_QUOTA_RESOURCES):
         used = sum(amounts[index] for amounts in in_use.values())
         if not increases[index] or used + increases[index] <= bounds[index]:
             continue
@@ -105,14 +105,14 @@ def check_quota(before: Snapshot, after: Snapshot, project: str, user: User | No
 
 
 def _usage_by_project(
-    snapshot: Snapshot, user: User, uses: _UsageCalculator
-) -> Mapping[str, _Amounts]:
+    snapshot: Snapshot, user: User, calculator: _UsageCalculator
+) -> Mapping[str, _ResourceAmounts]:
     """Return what each project uses that a user may change."""
     specs: dict[str, list[ServiceSpec]] = {}
     for key, record in snapshot.services.items():
         specs.setdefault(key.project, []).append(record.spec)
     return {
-        project: uses.sum(project_specs)
+        project: calculator.sum(project_specs)
         for project, project_specs in specs.items()
         if user.role is not Role.DEPLOYER or matches(project, user.projects)
     }
@@ -123,26 +123,28 @@ class _UsageCalculator:
 
     def __init__(self, nodes: Iterable[NodeRecord]) -> None:
         self._nodes = tuple(nodes)
-        self._suitable: dict[Hashable, int] = {}  # nodes, by what a service asks of them
+        self._eligible_node_counts: dict[Hashable, int] = {}  # by constraints and tolerations
 
-    def sum(self, services: Iterable[ServiceSpec]) -> _Amounts:
+    def sum(self, services: Iterable[ServiceSpec]) -> _ResourceAmounts:
         """Return what services use together."""
         cpu_millis = memory_bytes = replicas = 0
         for spec in services:
-            count, reserved = self._tasks(spec), spec.task.reservations
+            count, reserved = self._concurrent_task_count(spec), spec.task.reservations
             cpu_millis += count * reserved.cpu_millis
             memory_bytes += count * reserved.memory_bytes
             replicas += count
         return cpu_millis, memory_bytes, replicas
 
-    def _tasks(self, spec: ServiceSpec) -> int:
+    def _concurrent_task_count(self, spec: ServiceSpec) -> int:
         """Return how many tasks of a service run at once; a scheduled job counts as one run."""
         if spec.dray.run is not None and spec.dray.run.due_unix_s:
             return 0
         mode = spec.mode
         if mode.kind not in GLOBAL_KINDS:
             return min(spec.replicas_most, mode.parallel_max or spec.replicas_most)
-        asks = (spec.placement.constraints, spec.dray.tolerations)
-        if asks not in self._suitable:
-            self._suitable[asks] = sum(may_be_eligible(spec, node) for node in self._nodes)
-        return self._suitable[asks]
+        requirements = (spec.placement.constraints, spec.dray.tolerations)
+        if requirements not in self._eligible_node_counts:
+            self._eligible_node_counts[requirements] = sum(
+                may_be_eligible(spec, node) for node in self._nodes
+            )
+        return self._eligible_node_counts[requirements]

@@ -21,19 +21,21 @@ __all__ = ["check_route_limits"]
 
 _LONGEST_VIP: Final = "255.255.255.255"
 # Estimates for a certificate with its key that is not issued yet.
-_CHAIN_BYTES: Final = 3_200  # from an ACME server or a secret, with an intermediate
-_LOCAL_BYTES: Final = 900  # from the cluster's CA, without the name, which it has twice
+_PUBLIC_CERTIFICATE_BYTES: Final = 3_200  # from an ACME server or a secret, with an intermediate
+_CLUSTER_CERTIFICATE_BYTES: Final = (
+    900  # from the cluster's CA, without the name, which it has twice
+)
 
 
-class _Usage(NamedTuple):
+class _IngressUsage(NamedTuple):
     routes: int
     route_bytes: int
     certificate_bytes: int
 
 
-_LIMITS: Final = _Usage(TARGETS_MAX, TARGETS_BYTES_MAX, CERTIFICATES_BYTES_MAX)
-_UNITS: Final = ("routes", "bytes of routes", "bytes of certificates")
-_HINTS: Final = (
+_LIMITS: Final = _IngressUsage(TARGETS_MAX, TARGETS_BYTES_MAX, CERTIFICATES_BYTES_MAX)
+_LIMIT_UNITS: Final = ("routes", "bytes of routes", "bytes of certificates")
+_LIMIT_HINTS: Final = (
     "remove routes, or replace many host names by one with *.",
     "remove routes, or shorten their headers and users",
     "remove https routes, or replace many host names by one with *.",
@@ -54,9 +56,11 @@ def check_route_limits(snapshot: Snapshot, project: str, services: Sequence[Serv
         for key, record in snapshot.services.items()
         if record.spec.dray.ingress
     }
-    asked = {ServiceKey(project, service.name): service.dray.ingress for service in services}
-    before, after = _usage(snapshot, stored), _usage(snapshot, stored | asked)
-    for old, new, limit, unit, hint in zip(before, after, _LIMITS, _UNITS, _HINTS, strict=True):
+    requested = {ServiceKey(project, service.name): service.dray.ingress for service in services}
+    before, after = _ingress_usage(snapshot, stored), _ingress_usage(snapshot, stored | requested)
+    for old, new, limit, unit, hint in zip(
+        before, after, _LIMITS, _LIMIT_UNITS, _LIMIT_HINTS, strict=True
+    ):
         if new > max(old, limit):
             raise ResourceExhausted(
                 f"with project {project} the cluster would have {new} {unit}; the limit is {limit}",
@@ -65,7 +69,9 @@ def check_route_limits(snapshot: Snapshot, project: str, services: Sequence[Serv
             )
 
 
-def _usage(snapshot: Snapshot, routes: Mapping[ServiceKey, Sequence[IngressRoute]]) -> _Usage:
+def _ingress_usage(
+    snapshot: Snapshot, routes: Mapping[ServiceKey, Sequence[IngressRoute]]
+) -> _IngressUsage:
     targets = [IngressTarget(key, _LONGEST_VIP, route) for key in routes for route in routes[key]]
     certificates = {
         host: _certificate_bytes(snapshot, host, target.route)
@@ -73,11 +79,17 @@ def _usage(snapshot: Snapshot, routes: Mapping[ServiceKey, Sequence[IngressRoute
         if target.route.scheme is IngressScheme.HTTPS
         for host in target.route.hosts
     }
-    return _Usage(len(targets), sum(map(target_size_bytes, targets)), sum(certificates.values()))
+    return _IngressUsage(
+        len(targets), sum(map(target_size_bytes, targets)), sum(certificates.values())
+    )
 
 
 def _certificate_bytes(snapshot: Snapshot, host: str, route: IngressRoute) -> int:
     key = snapshot.ingress_keys.get(host)
     if key is not None and key.public:
         return len(key.public) + len(key.private_key)
-    return _CHAIN_BYTES if route.certificate or is_public(host) else _LOCAL_BYTES + 3 * len(host)
+    return (
+        _PUBLIC_CERTIFICATE_BYTES
+        if route.certificate or is_public(host)
+        else _CLUSTER_CERTIFICATE_BYTES + 3 * len(host)
+    )

@@ -56,7 +56,7 @@ def undo_of(
             edit.spec.mode.replicas if edit.spec else 0,
         )
         for name, edit in edits.items()
-        if _is_release(records.get(name), edit)
+        if _is_undoable_edit(records.get(name), edit)
     }
     if not services:
         return before.undo
@@ -74,7 +74,7 @@ def undo_of(
     return ApplyUndo(undo.parts, tuple(services[name] for name in sorted(services)), undo.contents)
 
 
-def _is_release(before: ServiceRecord | None, edit: ServiceEdit) -> bool:
+def _is_undoable_edit(before: ServiceRecord | None, edit: ServiceEdit) -> bool:
     """Return whether an edit does more than restart a service, or start it after a stop."""
     if edit.spec is None or edit.is_restart:
         return edit.kind is ChangeKind.REMOVED
@@ -86,18 +86,18 @@ def _replaced_parts(before: ProjectRecord, after: ProjectRecord) -> ApplyUndo:
     """Return the networks, volumes and configs that an apply changes or removes."""
     old, new = before.spec, after.spec
     configs = [ref for ref in before.contents if ref.kind is ContentKind.CONFIG]
-    keys = {ref.key for ref in _missing(configs, after.contents)}
-    keys |= {config.key for config in _missing(old.configs, new.configs)}
+    keys = {ref.key for ref in _changed_or_removed(configs, after.contents)}
+    keys |= {config.key for config in _changed_or_removed(old.configs, new.configs)}
     parts = ProjectSpec(
         old.name,
-        networks=_missing(old.networks, new.networks),
-        volumes=_missing(old.volumes, new.volumes),
+        networks=_changed_or_removed(old.networks, new.networks),
+        volumes=_changed_or_removed(old.volumes, new.volumes),
         configs=tuple(config for config in old.configs if config.key in keys),
     )
     return ApplyUndo(parts, contents=tuple(ref for ref in configs if ref.key in keys))
 
 
-def _missing(old: Iterable[_Entry], new: Iterable[_Entry]) -> tuple[_Entry, ...]:
+def _changed_or_removed(old: Iterable[_Entry], new: Iterable[_Entry]) -> tuple[_Entry, ...]:
     kept = set(new)
     return tuple(entry for entry in old if entry not in kept)
 
@@ -106,14 +106,14 @@ def _merge_replaced_parts(newer: ApplyUndo, older: ApplyUndo) -> ApplyUndo:
     """Return the parts that two applies replaced; the older form wins."""
     parts = ProjectSpec(
         newer.parts.name,
-        networks=_by_key(*newer.parts.networks, *older.parts.networks),
-        volumes=_by_key(*newer.parts.volumes, *older.parts.volumes),
-        configs=_by_key(*newer.parts.configs, *older.parts.configs),
+        networks=_last_by_key(*newer.parts.networks, *older.parts.networks),
+        volumes=_last_by_key(*newer.parts.volumes, *older.parts.volumes),
+        configs=_last_by_key(*newer.parts.configs, *older.parts.configs),
     )
-    return ApplyUndo(parts, contents=_by_key(*newer.contents, *older.contents))
+    return ApplyUndo(parts, contents=_last_by_key(*newer.contents, *older.contents))
 
 
-def _by_key(*entries: _Entry) -> tuple[_Entry, ...]:
+def _last_by_key(*entries: _Entry) -> tuple[_Entry, ...]:
     """Return the last entry of each key, sorted by key."""
     latest = {entry.key: entry for entry in entries}
     return tuple(latest[key] for key in sorted(latest))

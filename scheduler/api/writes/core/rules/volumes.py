@@ -31,7 +31,7 @@ from dray.templates.swarm import REPLICA_VOLUME_SUFFIX, has_placeholders
 
 __all__ = ["resolve_volume_names"]
 
-_RECREATED_NAME: Final = re.compile(r"(.+)\.anew(\d+)")
+_RECREATED_NAME_PATTERN: Final = re.compile(r"(.+)\.anew(\d+)")
 _CREATION_FIELDS: Final = ("driver", "driver_opts", "labels")
 
 
@@ -52,7 +52,7 @@ def resolve_volume_names(snapshot: Snapshot, spec: ProjectSpec) -> ProjectSpec:
     before = {volume.key: volume for volume in record.spec.volumes if not volume.external}
     for volume in spec.volumes:
         if volume.key in before and not volume.external:
-            _refuse_regrouping(snapshot, spec, before[volume.key].name, volume)
+            _refuse_sharing_change(snapshot, spec, before[volume.key].name, volume)
     volumes = tuple(
         _resolve_name(snapshot, spec.name, before[volume.key], volume)
         if volume.key in before and not volume.external
@@ -62,7 +62,7 @@ def resolve_volume_names(snapshot: Snapshot, spec: ProjectSpec) -> ProjectSpec:
     return spec if volumes == spec.volumes else dataclasses.replace(spec, volumes=volumes)
 
 
-def _refuse_regrouping(
+def _refuse_sharing_change(
     snapshot: Snapshot, spec: ProjectSpec, old_name: str, volume: VolumeSpec
 ) -> None:
     """Refuse that replicas which share a volume get one each, or the other way round."""
@@ -72,10 +72,14 @@ def _refuse_regrouping(
         change = "have one each, and all would use that of the first"
     else:
         return
-    asked = {service.name: service for service in spec.services}
+    requested = {service.name: service for service in spec.services}
     for name, record in sorted(services_of(snapshot, spec.name).items()):
-        is_alone = asked.get(name, record.spec).mode.replicas <= 1
-        if is_alone or not _mounts(record, volume) or _last_replicas(snapshot, record) <= 1:
+        is_single = requested.get(name, record.spec).mode.replicas <= 1
+        if (
+            is_single
+            or not _mounts_volume(record, volume)
+            or _last_nonzero_replicas(snapshot, record) <= 1
+        ):
             continue
         path = f"volumes.{volume.key}"
         raise FailedPrecondition(
@@ -87,13 +91,13 @@ def _refuse_regrouping(
         )
 
 
-def _last_replicas(snapshot: Snapshot, record: ServiceRecord) -> int:
+def _last_nonzero_replicas(snapshot: Snapshot, record: ServiceRecord) -> int:
     """Return how many replicas a service has, or had before it was stopped."""
     numbers = (revision.spec.mode.replicas for revision in revisions_of(snapshot, record))
     return next(filter(None, numbers), 0)
 
 
-def _mounts(record: ServiceRecord, volume: VolumeSpec) -> bool:
+def _mounts_volume(record: ServiceRecord, volume: VolumeSpec) -> bool:
     return any(
         mount.source == volume.key and mount.kind is MountKind.VOLUME
         for mount in record.spec.task.container.mounts
@@ -102,18 +106,20 @@ def _mounts(record: ServiceRecord, volume: VolumeSpec) -> bool:
 
 def _resolve_name(snapshot: Snapshot, project: str, old: VolumeSpec, new: VolumeSpec) -> VolumeSpec:
     """Return a previously declared volume under its existing name, or a new one if recreated."""
-    anew = _RECREATED_NAME.fullmatch(old.name)
-    if new.name not in (old.name, anew[1] if anew else ""):
+    recreated = _RECREATED_NAME_PATTERN.fullmatch(old.name)
+    if new.name not in (old.name, recreated[1] if recreated else ""):
         # Its name is new in the file, too: another volume, with the data that it may have.
         is_known = VolumeKey(project, new.name) in snapshot.volume_pins
         return (
-            new if _keeps_data(new) or not is_known else _with_unused_name(snapshot, project, new)
+            new
+            if _stores_own_data(new) or not is_known
+            else _with_unused_name(snapshot, project, new)
         )
     changed = [field for field in _CREATION_FIELDS if getattr(old, field) != getattr(new, field)]
     pin = snapshot.volume_pins.get(VolumeKey(project, old.name))
-    if not changed or (pin is None and not _may_exist(snapshot, project, old)):
+    if not changed or (pin is None and not _may_exist_without_pin(snapshot, project, old)):
         return dataclasses.replace(new, name=old.name)
-    if _keeps_data(old) and (pin is None or pin.is_made):
+    if _stores_own_data(old) and (pin is None or pin.is_made):
         path = f"volumes.{new.key}"
         raise FailedPrecondition(
             f"{path}: volume {old.name} exists with data, and its {_format_fields(changed)} cannot "
@@ -122,7 +128,7 @@ def _resolve_name(snapshot: Snapshot, project: str, old: VolumeSpec, new: Volume
             "--volumes` removes the data",
             context={"field": f"{path}.{changed[0]}"},
         )
-    return _with_unused_name(snapshot, project, new, int(anew[2]) + 1 if anew else 2)
+    return _with_unused_name(snapshot, project, new, int(recreated[2]) + 1 if recreated else 2)
 
 
 def _with_unused_name(
@@ -140,11 +146,11 @@ def _format_fields(changed: list[str]) -> str:
     return " and ".join(words[field] for field in changed)
 
 
-def _keeps_data(volume: VolumeSpec) -> bool:
+def _stores_own_data(volume: VolumeSpec) -> bool:
     return keeps_data(volume.driver, volume.driver_opts)
 
 
-def _may_exist(snapshot: Snapshot, project: str, volume: VolumeSpec) -> bool:
+def _may_exist_without_pin(snapshot: Snapshot, project: str, volume: VolumeSpec) -> bool:
     """Return whether a node may have created a volume that has no pin.
 
     Volumes of services with a task on every node have none, nor have those whose data is elsewhere
@@ -152,11 +158,13 @@ def _may_exist(snapshot: Snapshot, project: str, volume: VolumeSpec) -> bool:
     enough that a task could have been there, now or before.
     """
     is_pinned = (
-        volume.driver in ("", "local") and _keeps_data(volume) and not has_placeholders(volume.name)
+        volume.driver in ("", "local")
+        and _stores_own_data(volume)
+        and not has_placeholders(volume.name)
     )
     return any(
         record.project == project
         and (not is_pinned or record.spec.mode.kind in GLOBAL_KINDS)
-        and _mounts(record, volume)
+        and _mounts_volume(record, volume)
         for record in (*snapshot.services.values(), *snapshot.revisions.values())
     )
