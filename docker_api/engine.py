@@ -153,20 +153,15 @@ class Engine:
     # --- ask ---
 
     async def ask(
-        self,
-        method: str,
-        uri: str,
-        headers: Mapping[str, str] | None = None,
-        *,
-        body: bytes = b"",
+        self, method: str, uri: str, headers: Mapping[str, str] | None = None
     ) -> EngineReply:
-        """Send a request and return the engine's response; a body is JSON or a tar archive.
+        """Send a request without a body and return the engine's response.
 
         Raises:
             Unavailable: It does not respond.
             PeerMisbehaved: Its response is too long, or no HTTP.
         """
-        async with self._open_request(method, uri, headers or {}, body) as response:
+        async with self._open_request(method, uri, headers or {}) as response:
             content = await response.read(_REPLY_BYTES_MAX + 1)
         if len(content) > _REPLY_BYTES_MAX:
             raise PeerMisbehaved(f"the engine's answer to {uri} is too long")
@@ -195,15 +190,13 @@ class Engine:
 
     @contextlib.asynccontextmanager
     async def _open_request(
-        self, method: str, uri: str, headers: Mapping[str, str], body: bytes = b""
+        self, method: str, uri: str, headers: Mapping[str, str]
     ) -> AsyncGenerator[HttpResponse, None]:
         reader, writer = await self._connect()
         fields = [("Host", "docker"), *headers.items()]
-        if body:
-            fields.append(("Content-Type", "application/json"))
         try:
             transport = Transport.from_streams(reader, writer)
-            yield await send_request(transport, method, uri, fields, body)
+            yield await send_request(transport, method, uri, fields)
         except h11.ProtocolError as error:
             raise PeerMisbehaved(
                 f"the Docker Engine closed the connection early: {error}"

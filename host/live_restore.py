@@ -19,7 +19,7 @@ from dray.host.core.engine_settings import (
     with_live_restore,
 )
 from dray.host.layout import Layout
-from dray.node.runtime.docker.client import EngineClient
+from dray.node.runtime.docker.client import select_api_version
 
 __all__ = ["enable_live_restore", "engine_info", "undo_live_restore"]
 
@@ -96,16 +96,15 @@ async def engine_info(
     """Return the engine's `/info`.
 
     Raises:
-        DrayError: It does not respond, or refuses.
+        DrayError: It does not respond, refuses, or has no API version that the node supports.
         LookupError, TypeError, ValueError: The server is not a Docker Engine.
     """
-    client = EngineClient(
-        Path(docker_host.removeprefix("unix://")), answer_timeout_s=answer_timeout_s
-    )
-    try:
-        return dict(await client.call("GET", "/info"))
-    finally:
-        client.close()
+    from dray.host.engine_client import EngineClient, dial_unix_socket
+
+    path = docker_host.removeprefix("unix://")
+    engine = EngineClient(lambda: dial_unix_socket(path), answer_timeout_s)
+    select_api_version(await engine.call(lambda api: api.version(api_version=False)))
+    return dict(await engine.call(lambda api: api.info()))
 
 
 def _swarm_state(info: Mapping[str, Any]) -> str:

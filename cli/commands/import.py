@@ -105,9 +105,11 @@ async def _run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.swarm.importing import apply_plan, make_plan, select_steps
     from dray.cli.views.swarm import SwarmPlanView
     from dray.clock import SystemClock
-    from dray.docker_api.engine import Engine
+    from dray.host.engine_client import EngineClient, dial_unix_socket
 
-    engine = Engine(args.docker_host.removeprefix("unix://"))
+    socket_path = args.docker_host.removeprefix("unix://")
+    hint = "start it, or name its socket with --docker-host"
+    engine = EngineClient(lambda: dial_unix_socket(socket_path, hint))
     nodes = await _fetch_nodes(context, is_needed=args.apply)
     listing, plan = await make_plan(args.folder, context, engine, nodes)
     if args.apply:

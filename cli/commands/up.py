@@ -340,7 +340,7 @@ async def _apply(
 
 def _registry_logins(context: Context, project: ProjectSpec) -> dict[str, bytes]:
     """Return the local credentials for a project's registries. Blocking."""
-    from dray.cli.compose.credentials import credentials_of
+    from dray.access.registry_logins import credentials_of
     from dray.images import registry_of
 
     registries = {registry_of(spec.task.container.image.reference) for spec in project.services}

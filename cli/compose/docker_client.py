@@ -1,33 +1,40 @@
-"""Runs the local `docker` command to inspect, build, tag and push images."""
+"""Inspects, builds, tags, saves and pushes images on the engine that the `docker` command uses.
+
+Builds and pushes run that command, which has BuildKit and prints Docker's own progress. Everything
+else uses the `docker` SDK, which is imported only when there is something to ask.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import shutil
 import subprocess
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, TextIO
+from typing import TYPE_CHECKING, Any, Final, TextIO
 
 from dray.cli.compose.build_command import BuildCommand
-from dray.cli.compose.credentials import credentials_of
-from dray.errors import FailedPrecondition
+from dray.errors import DrayError, FailedPrecondition
 from dray.images import DOCKER_HUB
+
+if TYPE_CHECKING:
+    from dray.host.engine_client import EngineSession
 
 __all__ = [
     "LocalImage",
     "build",
     "compose_volumes",
-    "credentials_of",
     "has_docker",
     "local_images",
     "push",
+    "save_image",
     "tag_image",
 ]
 
-ASK_LIMIT_S: Final = 30.0
-_INSPECT_FORMAT: Final = "{{.Id}} {{json .RepoDigests}} {{json .}}"
+ENGINE_TIMEOUT_S: Final = 30.0
+ARCHIVE_CHUNK_BYTES: Final = 1_048_576
 # buildx timestamps its default attestations, which would give every build a new image id.
 _BUILD_ENVIRONMENT: Final = {"BUILDX_NO_DEFAULT_ATTESTATIONS": "1"}
 
@@ -54,28 +61,28 @@ def local_images(references: Iterable[str]) -> dict[str, LocalImage]:
     Raises:
         FailedPrecondition: There is no docker command, or its engine does not respond.
     """
+    references = tuple(references)
+    if not references:
+        return {}
+    from docker.errors import ImageNotFound
+
     images = {}
-    for reference in references:
-        result = _docker("docker", "image", "inspect", "--format", _INSPECT_FORMAT, reference)
-        if result.returncode == 0:
-            images[reference] = _local_image(reference, result.stdout)
-        elif "No such image" not in result.stderr:
-            raise FailedPrecondition(f"cannot list Docker's images: {result.stderr.strip()}")
+    with _open_engine("inspect the local images") as api:
+        for reference in references:
+            with contextlib.suppress(ImageNotFound):
+                images[reference] = _parse_inspection(reference, api.inspect_image(reference))
     return images
 
 
-def _local_image(reference: str, output: str) -> LocalImage:
-    image_id, _, rest = output.strip().partition(" ")
-    digests, _, inspection = rest.partition(" ")
+def _parse_inspection(reference: str, inspection: dict[str, Any]) -> LocalImage:
+    image_id = inspection["Id"]
     name = reference.partition("@")[0]
     name = name if ":" not in name.rpartition("/")[2] else name.rpartition(":")[0]
     name = name.removeprefix(f"{DOCKER_HUB}/")  # Docker leaves its own registry out
-    known = dict(text.split("@", 1) for text in json.loads(digests or "null") or ())
+    digests = dict(text.split("@", 1) for text in inspection.get("RepoDigests") or ())
     # Only containerd's image store uses the registry digest as the image id.
-    content = (
-        _content_digest(json.loads(inspection)) if inspection and image_id in known.values() else ""
-    )
-    return LocalImage(image_id, known.get(name, ""), content)
+    content = _content_digest(inspection) if image_id in digests.values() else ""
+    return LocalImage(image_id, digests.get(name, ""), content)
 
 
 def _content_digest(inspection: dict[str, Any]) -> str:
@@ -93,9 +100,28 @@ def tag_image(image_id: str, reference: str) -> None:
     Raises:
         FailedPrecondition: Docker refused.
     """
-    result = _docker("docker", "tag", image_id, reference)
-    if result.returncode:
-        raise FailedPrecondition(f"docker tag {reference}: {result.stderr.strip()}")
+    from docker.utils import parse_repository_tag
+
+    with _open_engine(f"tag {reference}") as api:
+        api.tag(image_id, *parse_repository_tag(reference))
+
+
+async def save_image(reference: str) -> AsyncGenerator[bytes, None]:
+    """Yield the `docker save` archive of a local image in chunks.
+
+    Raises:
+        FailedPrecondition: Docker refused, or the archive is incomplete.
+    """
+    from dray.host.engine_client import EngineClient, dial_docker_command
+
+    engine = EngineClient(dial_docker_command)  # no timeout: a large image starts after minutes
+    archive = engine.stream(lambda api: api.get_image(reference, ARCHIVE_CHUNK_BYTES))
+    try:
+        async with contextlib.aclosing(archive):
+            async for chunk in archive:
+                yield chunk
+    except DrayError as error:
+        raise FailedPrecondition(f"cannot save {reference}: {error.message}") from error
 
 
 def build(command: BuildCommand, err: TextIO, environment: Mapping[str, str]) -> None:
@@ -145,17 +171,19 @@ def _run(
         raise FailedPrecondition(f"{what} failed with status {done.returncode}")
 
 
-def _docker(*command: str) -> subprocess.CompletedProcess[str]:
+@contextlib.contextmanager
+def _open_engine(action: str) -> Iterator[EngineSession]:
+    """Yield a blocking session; every failure is a FailedPrecondition that names `action`."""
     _require_docker()
+    from dray.host.engine_client import EngineSession, dial_docker_command
+
     try:
-        return subprocess.run(
-            command, capture_output=True, text=True, timeout=ASK_LIMIT_S, check=False
-        )
-    except subprocess.TimeoutExpired as error:
+        with EngineSession(dial_docker_command, ENGINE_TIMEOUT_S).open() as api:
+            yield api
+    except DrayError as error:
         raise FailedPrecondition(
-            f"the Docker engine of this machine has not answered `{' '.join(command[:3])}` for"
-            f" {ASK_LIMIT_S:g} s",
-            hint="check that `docker ps` works, then repeat the command",
+            f"cannot {action}: {error.message}",
+            hint="check that `docker ps` works, then run the command again",
         ) from error
 
 
@@ -164,12 +192,12 @@ def compose_volumes(project: str) -> frozenset[str]:
 
     The result is empty if the local Docker cannot be queried: this host may be only a client.
     """
-    label = f"label=com.docker.compose.project={project}"
     try:
-        result = _docker("docker", "volume", "ls", "--quiet", "--filter", label)
+        with _open_engine("list the local volumes") as api:
+            listing = api.volumes({"label": f"com.docker.compose.project={project}"})
     except FailedPrecondition:
         return frozenset()
-    return frozenset(result.stdout.split()) if result.returncode == 0 else frozenset()
+    return frozenset(volume["Name"] for volume in listing.get("Volumes") or ())
 
 
 def has_docker() -> bool:

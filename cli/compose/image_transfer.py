@@ -13,15 +13,15 @@ import dataclasses
 from collections.abc import AsyncGenerator, Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
+from dray.cli.compose.docker_client import LocalImage, save_image
 from dray.cli.console.transfers import TransferDisplay
 from dray.clock import SystemClock
-from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, Unavailable
+from dray.errors import DrayError, InvalidRequest, NotFound, Unavailable
 from dray.images import is_sent, names_registry, sent_reference
 
 if TYPE_CHECKING:
     from typing import TextIO
 
-    from dray.cli.compose.docker_client import LocalImage
     from dray.client import Client
     from dray.compose import Build
     from dray.model import ProjectSpec
@@ -32,7 +32,6 @@ CONCURRENT_UPLOADS_MAX: Final = 4  # nodes that receive an image at the same tim
 ALL_NODES_TIMEOUT_S: Final = 5.0  # for live nodes to reconnect to a new leader
 FIRST_NODE_TIMEOUT_S: Final = 15.0  # for a new leader to be elected
 POLL_INTERVAL_S: Final = 0.5
-CHUNK_BYTES: Final = 1_048_576
 
 
 def images_to_send(builds: tuple[Build, ...], images: Mapping[str, LocalImage]) -> dict[str, str]:
@@ -154,7 +153,7 @@ async def _upload_image(
     try:
         await client.load_image(node, image, _empty_archive())
     except (NotFound, InvalidRequest):  # nodes of the last release try to unpack it
-        async with contextlib.aclosing(_docker_save(reference)) as archive:
+        async with contextlib.aclosing(save_image(reference)) as archive:
             sent = _count_bytes(archive, lambda size: shown.note("sending", reference, node, size))
             return (await client.load_image(node, image, sent)).copied_bytes
     return 0
@@ -174,23 +173,3 @@ async def _count_bytes(
 async def _empty_archive() -> AsyncGenerator[bytes, None]:
     """Yield an empty archive, which only asks a node whether it has the image."""
     yield b""
-
-
-async def _docker_save(reference: str) -> AsyncGenerator[bytes, None]:
-    """Yield the archive of an image of this host's engine."""
-    pipe = asyncio.subprocess.PIPE
-    process = await asyncio.create_subprocess_exec(
-        "docker", "save", reference, stdout=pipe, stderr=pipe, limit=CHUNK_BYTES
-    )
-    assert process.stdout is not None
-    assert process.stderr is not None
-    try:
-        while piece := await process.stdout.read(CHUNK_BYTES):
-            yield piece
-        if await process.wait():
-            message = (await process.stderr.read()).decode(errors="replace").strip()
-            raise FailedPrecondition(f"docker save {reference}: {message}")
-    finally:
-        if process.returncode is None:
-            process.kill()
-            await process.communicate()  # `wait` hangs while there is more output than is read

@@ -2,56 +2,54 @@
 
 from __future__ import annotations
 
-import json
+from collections.abc import Callable
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import urlsplit
+
+from docker.errors import APIError
 
 from dray.docker_api.core.requests import get_object, get_string
 from dray.docker_api.core.values import Json
-from dray.docker_api.engine import Engine
-from dray.errors import FailedPrecondition, InvalidRequest
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest
+from dray.host.engine_client import EngineClient, EngineSession
 
-__all__ = ["container_of", "request_json", "request_raw", "tasks_of", "with_query"]
-
-
-def with_query(path: str, **values: str) -> str:
-    """Return a path with a query."""
-    return f"{path}?{urlencode(values)}"
+__all__ = ["call_swarm", "get_container_id", "list_tasks"]
 
 
-async def request_raw(
-    engine: Engine, method: str, uri: str, body: Json | bytes | None = None
-) -> bytes:
-    """Send a request and return the raw response body.
+async def call_swarm(engine: EngineClient, request: Callable[[EngineSession], Any]) -> Any:
+    """Return the result of an SDK call to a Swarm manager.
 
     Raises:
-        DrayError: It refuses, or does not respond.
+        DrayError: The engine refuses, or does not respond.
     """
-    sent = json.dumps(body).encode() if isinstance(body, dict) else body or b""
-    reply = await engine.ask(method, uri, body=sent)
-    if reply.status < 400:
-        return reply.body
-    message = get_string(reply.json(), "message")
-    if reply.status == 503 and "swarm" in message.lower():
-        raise FailedPrecondition(
-            "this machine's engine is not a manager of a Docker Swarm",
-            hint="run the command on one: `docker node ls` works there",
+
+    def run(api: EngineSession) -> Any:
+        try:
+            return request(api)
+        except APIError as error:
+            raise _convert_refusal(error) from error
+
+    return await engine.call(run)
+
+
+def _convert_refusal(error: APIError) -> DrayError:
+    message = error.explanation or ""
+    if error.status_code == 503 and "swarm" in message.lower():
+        return FailedPrecondition(
+            "the Docker Engine on this host is not a Swarm manager",
+            hint="run the command on a manager, where `docker node ls` works",
         )
-    raise InvalidRequest(f"the Docker Engine refuses {method} {uri.partition('?')[0]}: {message}")
+    assert error.response is not None
+    request = f"{error.response.request.method} {urlsplit(error.response.url).path}"
+    return InvalidRequest(f"the Docker Engine refuses {request}: {message}")
 
 
-async def request_json(engine: Engine, method: str, uri: str, body: Json | None = None) -> Any:
-    """Send a request and return the JSON response, or None if empty. Raises as `request_raw`."""
-    response = await request_raw(engine, method, uri, body)
-    return json.loads(response) if response.strip() else None
-
-
-async def tasks_of(engine: Engine, *services: str) -> list[Json]:
+async def list_tasks(engine: EngineClient, *service_ids: str) -> list[Json]:
     """Return the tasks of services, including removed services whose tasks are still stopping."""
-    tasks = await request_json(engine, "GET", "/tasks") or []
-    return [task for task in tasks if get_string(task, "ServiceID") in services]
+    tasks = await call_swarm(engine, lambda api: api.tasks()) or []
+    return [task for task in tasks if get_string(task, "ServiceID") in service_ids]
 
 
-def container_of(task: Json) -> str:
-    """Return the id of a task's container; empty: it has none yet."""
+def get_container_id(task: Json) -> str:
+    """Return the id of a task's container; empty if it has none yet."""
     return get_string(get_object(get_object(task, "Status"), "ContainerStatus"), "ContainerID")

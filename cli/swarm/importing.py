@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
     from dray.clock import Clock
-    from dray.docker_api.engine import Engine
+    from dray.host.engine_client import EngineClient
     from dray.views import Node
 
 _PORT_TAKEOVER_WIRE_MINOR: Final = 5  # first `wire_minor` that takes ports over
@@ -64,7 +64,7 @@ class MovedStep:
 
 
 async def make_plan(
-    directory: Path, context: Context, engine: Engine, nodes: Sequence[Node]
+    directory: Path, context: Context, engine: EngineClient, nodes: Sequence[Node]
 ) -> tuple[SwarmSnapshot, Plan]:
     """Read the Swarm, write its files except those that the user changed, and return the plan.
 
@@ -160,7 +160,7 @@ async def apply_plan(
     plan: Plan,
     steps: Sequence[Sequence[StackMigration]],
     context: Context,
-    engine: Engine,
+    engine: EngineClient,
     clock: Clock,
     timeout_s: float,
 ) -> AsyncGenerator[MovedStep, None]:
@@ -204,7 +204,7 @@ async def _import_secrets(
     step: Sequence[StackMigration],
     cluster: Cluster,
     client: Client,
-    engine: Engine,
+    engine: EngineClient,
     clock: Clock,
 ) -> None:
     """Give the cluster the secrets that a step needs and that it has not yet."""

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.compose.credentials import credentials_of
+from dray.access.registry_logins import credentials_of
 from dray.cli.rollout.progress import Outcome, Progress
 from dray.cli.swarm.core.file_checks import find_file_problems
 from dray.cli.swarm.core.plan import MigrationStrategy, Plan, StackMigration

@@ -5,14 +5,13 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote
 
 from dray.cli.swarm.core.listing import SwarmSnapshot
 from dray.cli.swarm.core.suspension import is_suspended, original_service, saved_data_nodes
-from dray.cli.swarm.engine_calls import request_json
+from dray.cli.swarm.engine_calls import call_swarm
 from dray.docker_api.core.requests import get_object, get_objects, get_string
 from dray.docker_api.core.values import Json
-from dray.docker_api.engine import Engine
+from dray.host.engine_client import EngineClient
 
 __all__ = ["read_swarm"]
 
@@ -26,13 +25,13 @@ _NETWORK_FILE_SYSTEMS: Final = frozenset(
 _PREDEFINED_NETWORKS: Final = ("host", "none", "bridge")  # each engine has them; a Swarm lists none
 
 
-async def read_swarm(engine: Engine) -> SwarmSnapshot:
+async def read_swarm(engine: EngineClient) -> SwarmSnapshot:
     """Return a snapshot of the Swarm's objects.
 
     Raises:
         DrayError: This host is no manager of one, or its engine does not respond.
     """
-    services = await request_json(engine, "GET", "/services") or []
+    services = await call_swarm(engine, lambda api: api.services()) or []
     networks = await _networks(engine, services)
     return SwarmSnapshot(
         services=tuple(
@@ -43,18 +42,18 @@ async def read_swarm(engine: Engine) -> SwarmSnapshot:
             for service in services
             if is_suspended(service)
         },
-        tasks=tuple(await request_json(engine, "GET", "/tasks") or ()),
-        nodes=tuple(await request_json(engine, "GET", "/nodes") or ()),
+        tasks=tuple(await call_swarm(engine, lambda api: api.tasks()) or ()),
+        nodes=tuple(await call_swarm(engine, lambda api: api.nodes()) or ()),
         networks=tuple(networks.values()),
-        configs=tuple(await request_json(engine, "GET", "/configs") or ()),
-        secrets=tuple(await request_json(engine, "GET", "/secrets") or ()),
+        configs=tuple(await call_swarm(engine, lambda api: api.configs()) or ()),
+        secrets=tuple(await call_swarm(engine, lambda api: api.secrets()) or ()),
         network_mount_points=await asyncio.to_thread(_network_mount_points),
     )
 
 
-async def _networks(engine: Engine, services: list[Json]) -> dict[str, Json]:
+async def _networks(engine: EngineClient, services: list[Json]) -> dict[str, Json]:
     """Return the Swarm's networks by id, also those that it does not list."""
-    listed = await request_json(engine, "GET", "/networks")
+    listed = await call_swarm(engine, lambda api: api.networks())
     networks = {
         get_string(network, "Id"): network
         for network in listed
@@ -64,9 +63,13 @@ async def _networks(engine: Engine, services: list[Json]) -> dict[str, Json]:
         for attached in get_objects(_template(service), "Networks"):
             target = get_string(attached, "Target")
             if target not in networks:
-                uri = f"/networks/{quote(target, safe='')}"
-                networks[target] = await request_json(engine, "GET", uri)
+                networks[target] = await _inspect_network(engine, target)
     return networks
+
+
+async def _inspect_network(engine: EngineClient, network_id: str) -> Json:
+    network: Json = await call_swarm(engine, lambda api: api.inspect_network(network_id))
+    return network
 
 
 def _template(service: Json) -> Json:

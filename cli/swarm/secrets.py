@@ -17,19 +17,13 @@ from collections.abc import AsyncGenerator, Collection, Mapping
 from pathlib import Path
 from typing import Final
 
-from dray.cli.swarm.engine_calls import (
-    container_of,
-    request_json,
-    request_raw,
-    tasks_of,
-    with_query,
-)
+from dray.cli.swarm.engine_calls import call_swarm, get_container_id, list_tasks
 from dray.clock import Clock
 from dray.docker_api.core.answers.log_frames import extract_stdout
 from dray.docker_api.core.requests import get_object, get_string
 from dray.docker_api.core.values import Json
-from dray.docker_api.engine import Engine
 from dray.errors import DeadlineExceeded, FailedPrecondition
+from dray.host.engine_client import EngineClient
 
 __all__ = ["extract_secrets"]
 
@@ -42,7 +36,7 @@ _SLEEP: Final = "/usr/bin/sleep"
 
 
 async def extract_secrets(
-    engine: Engine, clock: Clock, listed: Collection[Json]
+    engine: EngineClient, clock: Clock, listed: Collection[Json]
 ) -> Mapping[str, bytes]:
     """Return the contents of secrets by name.
 
@@ -54,9 +48,9 @@ async def extract_secrets(
     Raises:
         DrayError: The engine refuses, or the Swarm runs nothing on this host.
     """
-    info = get_object(await request_json(engine, "GET", "/info"), "Swarm")
+    info = get_object(await call_swarm(engine, lambda api: api.info()), "Swarm")
     node = get_string(info, "NodeID")
-    node_spec = get_object(await request_json(engine, "GET", f"/nodes/{node}"), "Spec")
+    node_spec = get_object(await call_swarm(engine, lambda api: api.inspect_node(node)), "Spec")
     if get_string(node_spec, "Availability") != "active":
         raise FailedPrecondition(
             "secrets can only be read by a task of the Swarm on this machine, and the Swarm "
@@ -90,7 +84,7 @@ def _system_directories() -> dict[str, bool]:
 
 @contextlib.asynccontextmanager
 async def _temporary_image(
-    engine: Engine, directories: Mapping[str, bool]
+    engine: EngineClient, directories: Mapping[str, bool]
 ) -> AsyncGenerator[str, None]:
     """Yield the id of a temporary image with only mount points for the host's programs."""
     buffer = io.BytesIO()
@@ -104,12 +98,13 @@ async def _temporary_image(
             archive.addfile(entry)
     name = f"dray-import:{secrets.token_hex(8)}"
     repository, _, tag = name.partition(":")
-    uri = with_query("/images/create", fromSrc="-", repo=repository, tag=tag)
-    await request_raw(engine, "POST", uri, buffer.getvalue())
+    await call_swarm(
+        engine, lambda api: api.import_image_from_data(buffer.getvalue(), repository, tag)
+    )
     try:
-        yield get_string(await request_json(engine, "GET", f"/images/{name}/json"), "Id")
+        yield get_string(await call_swarm(engine, lambda api: api.inspect_image(name)), "Id")
     finally:
-        await request_json(engine, "DELETE", with_query(f"/images/{name}", force="1"))
+        await call_swarm(engine, lambda api: api.remove_image(name, force=True))
 
 
 def _helper_service_spec(
@@ -151,24 +146,28 @@ def _helper_service_spec(
 
 @contextlib.asynccontextmanager
 async def _temporary_service(
-    engine: Engine, clock: Clock, spec: Json, image: str
+    engine: EngineClient, clock: Clock, spec: Json, image: str
 ) -> AsyncGenerator[str, None]:
     """Create a one-task service, yield its container's id, and remove it afterwards."""
     spec["TaskTemplate"]["ContainerSpec"]["Image"] = image
-    service_id = get_string(await request_json(engine, "POST", "/services/create", spec), "ID")
+    # `create_service` would look up a registry login, which this local image does not need.
+    created = await call_swarm(
+        engine, lambda api: api.post_verbatim("/services/create", spec).json()
+    )
+    service_id = get_string(created, "ID")
     try:
         yield await _wait_for_container(engine, clock, service_id)
     finally:
-        await request_json(engine, "DELETE", f"/services/{service_id}")
+        await call_swarm(engine, lambda api: api.remove_service(service_id))
         await _wait_until_gone(engine, clock, service_id)
 
 
-async def _wait_for_container(engine: Engine, clock: Clock, service: str) -> str:
+async def _wait_for_container(engine: EngineClient, clock: Clock, service: str) -> str:
     """Return the id of the container of a service's only task, when it runs."""
     deadline_s = clock.monotonic_s() + _START_TIMEOUT_S
     reason = "no task has started"
     while clock.monotonic_s() < deadline_s:
-        for task in await tasks_of(engine, service):
+        for task in await list_tasks(engine, service):
             status = get_object(task, "Status")
             reason = (
                 get_string(status, "Err")
@@ -176,7 +175,7 @@ async def _wait_for_container(engine: Engine, clock: Clock, service: str) -> str
                 or get_string(status, "State")
             )
             if get_string(status, "State") == "running":
-                return container_of(task)
+                return get_container_id(task)
             if get_string(status, "State") in ("failed", "rejected", "complete"):
                 raise FailedPrecondition(f"cannot read the Swarm's secrets: {reason}")
         await clock.sleep(_POLL_INTERVAL_S)
@@ -185,20 +184,27 @@ async def _wait_for_container(engine: Engine, clock: Clock, service: str) -> str
     )
 
 
-async def _wait_until_gone(engine: Engine, clock: Clock, service: str) -> None:
+async def _wait_until_gone(engine: EngineClient, clock: Clock, service: str) -> None:
     """Wait until a removed service has no task; until then its image is in use."""
     deadline_s = clock.monotonic_s() + _START_TIMEOUT_S
-    while await tasks_of(engine, service) and clock.monotonic_s() < deadline_s:
+    while await list_tasks(engine, service) and clock.monotonic_s() < deadline_s:
         await clock.sleep(_POLL_INTERVAL_S)
 
 
-async def _read_file(engine: Engine, container: str, path: str) -> bytes:
+async def _read_file(engine: EngineClient, container: str, path: str) -> bytes:
     """Return a file's content in a container."""
-    request = {"AttachStdout": True, "AttachStderr": True, "User": "0", "Cmd": [_CAT, path]}
-    created = await request_json(engine, "POST", f"/containers/{container}/exec", request)
-    uri = f"/exec/{get_string(created, 'Id')}"
-    stream = await engine.ask("POST", f"{uri}/start", body=b'{"Detach": false, "Tty": false}')
-    status = (await request_json(engine, "GET", f"{uri}/json")).get("ExitCode")
-    if stream.status >= 400 or status != 0:
-        raise FailedPrecondition(f"a secret cannot be read at {path}: status {status}")
-    return extract_stdout(stream.body)
+    created = await call_swarm(
+        engine, lambda api: api.exec_create(container, [_CAT, path], user="0")
+    )
+    exec_id = get_string(created, "Id")
+    # `exec_start` loses output that arrives together with the response's headers.
+    response = await call_swarm(
+        engine,
+        lambda api: api.post_verbatim(f"/exec/{exec_id}/start", {"Detach": False, "Tty": False}),
+    )
+    status = (await call_swarm(engine, lambda api: api.exec_inspect(exec_id))).get("ExitCode")
+    if status != 0:
+        raise FailedPrecondition(
+            f"cannot read the secret at {path}: cat exited with status {status}"
+        )
+    return extract_stdout(response.content)

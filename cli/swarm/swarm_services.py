@@ -7,13 +7,13 @@ from typing import Any, Final
 
 from dray.cli.swarm.core.local_data import data_constraints, find_service_data
 from dray.cli.swarm.core.suspension import is_suspended, original_service, stopped_spec
-from dray.cli.swarm.engine_calls import request_json, tasks_of, with_query
+from dray.cli.swarm.engine_calls import call_swarm, list_tasks
 from dray.cli.swarm.reading import read_swarm
 from dray.clock import Clock
 from dray.docker_api.core.requests import get_object, get_string
 from dray.docker_api.core.values import Json
-from dray.docker_api.engine import Engine
 from dray.errors import DeadlineExceeded
+from dray.host.engine_client import EngineClient
 
 __all__ = ["SwarmServices"]
 
@@ -26,7 +26,7 @@ _FINISHED_STATES: Final = frozenset(
 class SwarmServices:
     """The services of a Swarm, by id."""
 
-    def __init__(self, engine: Engine, clock: Clock, timeout_s: float) -> None:
+    def __init__(self, engine: EngineClient, clock: Clock, timeout_s: float) -> None:
         """Use a Swarm manager's engine; `timeout_s` bounds the wait for tasks to stop."""
         self._engine = engine
         self._clock = clock
@@ -59,23 +59,28 @@ class SwarmServices:
             DeadlineExceeded: Some tasks are still running.
         """
         for service in await self._fetch(services):
-            await request_json(self._engine, "DELETE", f"/services/{get_string(service, 'ID')}")
+            await self._remove_service(get_string(service, "ID"))
         await self._wait_until_stopped(services)
 
+    async def _remove_service(self, service_id: str) -> None:
+        await call_swarm(self._engine, lambda api: api.remove_service(service_id))
+
     async def _fetch(self, services: Collection[str]) -> list[Json]:
-        listed: list[Any] = await request_json(self._engine, "GET", "/services") or []
+        listed: list[Any] = await call_swarm(self._engine, lambda api: api.services()) or []
         return [service for service in listed if get_string(service, "ID") in services]
 
     async def _update(self, service: Json, spec: Json) -> None:
-        version = get_object(service, "Version").get("Index", 0)
-        uri = with_query(f"/services/{get_string(service, 'ID')}/update", version=str(version))
-        await request_json(self._engine, "POST", uri, spec)
+        # `update_service` would drop fields that it does not know, and replace the service's
+        # registry login with this user's.
+        path = f"/services/{get_string(service, 'ID')}/update"
+        version = str(get_object(service, "Version").get("Index", 0))
+        await call_swarm(self._engine, lambda api: api.post_verbatim(path, spec, version=version))
 
     async def _wait_until_stopped(self, services: Collection[str]) -> None:
         deadline_s = self._clock.monotonic_s() + self._timeout_s
         while running := [
             task
-            for task in await tasks_of(self._engine, *services)
+            for task in await list_tasks(self._engine, *services)
             if get_string(task, "NodeID")
             and get_string(get_object(task, "Status"), "State") not in _FINISHED_STATES
         ]:

@@ -1,15 +1,16 @@
 """Reads this host's registry credentials in the same way as the Docker CLI.
 
 The first source with an entry wins: DOCKER_AUTH_CONFIG, the registry's or the default credential
-helper, then `auths` in Docker's `config.json`.
+helper, then `auths` in Docker's `config.json`. The `docker` SDK matches registries, decodes entries
+and speaks the helpers' protocol; it is imported only if there are logins. Its own loader is not
+used: that ignores DOCKER_AUTH_CONFIG and unreadable files, drops `registrytoken`, and fails for all
+registries if one entry is malformed.
 """
 
 from __future__ import annotations
 
 import base64
-import binascii
 import json
-import subprocess
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final, TypeAlias
@@ -20,13 +21,9 @@ from dray.images import DOCKER_HUB
 __all__ = ["credentials_of"]
 
 CONFIG_BYTES_MAX: Final = 1_048_576
-HELPER_TIMEOUT_S: Final = 30.0
-HELPER_ERROR_LENGTH_MAX: Final = 300  # characters of a helper's error output
 AUTH_CONFIG_VARIABLE: Final = "DOCKER_AUTH_CONFIG"
 
 _HUB_KEYS: Final = ("https://index.docker.io/v1/", "index.docker.io", "docker.io")
-_NOT_FOUND: Final = "credentials not found"  # how every helper says that it has no entry
-_PLACEHOLDER_USERNAME: Final = "<token>"  # user name that helpers return with an identity token
 _TOKENS: Final = ("identitytoken", "registrytoken")
 
 _Entry: TypeAlias = dict[str, str]
@@ -123,15 +120,14 @@ def _get_object(config: Any, key: str) -> Mapping[str, Any]:
 
 def _find_entry(auths: Mapping[str, Any], registry: str) -> Any:
     """Return the entry of a registry: under its host, or as older files have it, under a URL."""
-    if registry == DOCKER_HUB:
-        return next((auths[key] for key in _HUB_KEYS if auths.get(key)), {})
-    if auths.get(registry):
-        return auths[registry]
-    return next((entry for key, entry in auths.items() if entry and _host(key) == registry), {})
+    entries = {key: entry for key, entry in auths.items() if entry}
+    if not entries:
+        return {}
+    from docker.auth import INDEX_URL, resolve_authconfig
 
-
-def _host(key: str) -> str:
-    return (key.partition("://")[2] or key).partition("/")[0]
+    if registry == DOCKER_HUB and INDEX_URL in entries:  # the key that `docker login` writes
+        return entries[INDEX_URL]
+    return resolve_authconfig({"auths": entries}, registry) or {}
 
 
 # ---- what an entry says --------------------------------------------------------------------------
@@ -157,12 +153,13 @@ def _normalize_entry(entry: Any) -> _Entry:
 
 
 def _decode_auth(auth: str) -> tuple[str, str]:
+    from docker.auth import decode_auth
+
     try:
-        text = base64.b64decode("".join(auth.split()), validate=True).decode()
-    except (binascii.Error, UnicodeDecodeError):
-        text = ""
-    name, colon, password = text.partition(":")
-    if not name or not colon:
+        name, password = decode_auth(auth)
+    except ValueError:  # its message could show a part of the password
+        name = password = ""
+    if not name:
         raise ValueError("`auth` is not the base 64 of a name, a colon and a password")
     return name, password.strip("\0")
 
@@ -172,31 +169,11 @@ def _encode_auth(name: str, password: str) -> str:
 
 
 def _from_helper(helper: str, server: str, warn: _Warn) -> _Entry:
-    command = (f"docker-credential-{helper}", "get")
-    try:
-        done = subprocess.run(
-            command,
-            input=server,
-            capture_output=True,
-            text=True,
-            timeout=HELPER_TIMEOUT_S,
-            check=False,
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise FailedPrecondition(f"cannot run {command[0]}: {error}") from error
-    if done.returncode:
-        words = " ".join((done.stdout or done.stderr).split())
-        if words and _NOT_FOUND not in words:
-            text = f"{command[0]} returned no login for {server}"
-            warn(f"warning: {text}: {words[:HELPER_ERROR_LENGTH_MAX]}")
-        return {}
-    try:
-        response = json.loads(done.stdout)
-        name, secret = str(response["Username"]), str(response["Secret"])
-    except (ValueError, KeyError, TypeError) as error:
-        raise FailedPrecondition(
-            f"{command[0]} did not return credentials in Docker's format"
-        ) from error
-    if name == _PLACEHOLDER_USERNAME:
+    from docker.auth import TOKEN_USERNAME
+
+    from dray.access.credential_helper import CredentialHelper
+
+    name, secret = CredentialHelper(helper, warn).find_login(server)
+    if name == TOKEN_USERNAME:
         return {"identitytoken": secret}
     return {"auth": _encode_auth(name, secret)} if name else {}

@@ -28,7 +28,14 @@ from dray.node.runtime.docker.core.create_request import API_OLDEST, ApiVersion,
 from dray.node.runtime.docker.core.errors import one_line
 from dray.node.runtime.docker.http import EngineSocket, EngineStream
 
-__all__ = ["API_NEWEST", "CALLS_MAX", "EngineClient", "EngineRefusal", "quote_path_segment"]
+__all__ = [
+    "API_NEWEST",
+    "CALLS_MAX",
+    "EngineClient",
+    "EngineRefusal",
+    "quote_path_segment",
+    "select_api_version",
+]
 
 CALLS_MAX: Final = 16  # at a time; twice what keeps a small machine's engine busy with starts
 API_NEWEST: Final[ApiVersion] = (1, 48)  # the newest one whose answers this code was written for
@@ -189,19 +196,7 @@ class EngineClient:
         Raises:
             FailedPrecondition: There is no version that both sides know.
         """
-        versions = await self.version()
-        newest, oldest = (
-            _parse_version(versions["ApiVersion"]),
-            _parse_version(versions.get("MinAPIVersion", "1.0")),
-        )
-        version = min(newest, API_NEWEST)
-        if version < API_OLDEST or oldest > version:
-            known = f"{_format_version(API_OLDEST)} to {_format_version(API_NEWEST)}"
-            raise FailedPrecondition(
-                f"the Docker Engine supports API {versions['ApiVersion']}, this version of dray "
-                f"{known}",
-                hint="upgrade the older one",
-            )
+        version = select_api_version(await self.version())
         self._api = version
         return version
 
@@ -214,6 +209,27 @@ class EngineClient:
         """Close all connections; pending calls raise `Unavailable`. Idempotent."""
         self._is_closed = True
         self._socket.abort_all()
+
+
+def select_api_version(versions: Answer) -> ApiVersion:
+    """Return the newest API version that both the node and an engine's `/version` support.
+
+    Raises:
+        FailedPrecondition: There is none.
+    """
+    newest, oldest = (
+        _parse_version(versions["ApiVersion"]),
+        _parse_version(versions.get("MinAPIVersion", "1.0")),
+    )
+    version = min(newest, API_NEWEST)
+    if version < API_OLDEST or oldest > version:
+        known = f"{_format_version(API_OLDEST)} to {_format_version(API_NEWEST)}"
+        raise FailedPrecondition(
+            f"the Docker Engine supports API {versions['ApiVersion']}, this version of dray "
+            f"{known}",
+            hint="upgrade the older one",
+        )
+    return version
 
 
 def _make_status_error(status: int, message: str, blames_request: bool) -> DrayError:

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-ON_REQUEST = {"prometheus_client", "grpc_reflection.v1alpha"}
+ON_REQUEST = {"docker", "prometheus_client", "grpc_reflection.v1alpha"}
 UNUSED = {"rich", "pygments"}  # structlog would load them
 
 

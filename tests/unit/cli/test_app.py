@@ -328,6 +328,7 @@ def test_ps_imports_what_it_shows() -> None:
         "dray.cli.connection.ask = lambda *_: ListTasksResponse()\n"
         "status = main(['ps', '-p', 'shop'], {})\n"
         "heavy = {'rich', 'yaml', 'dray.compose', 'dray.model.container', 'dray.model.node'}\n"
+        "heavy |= {'docker', 'requests'}\n"
         "print(f'{status} heavy:', sorted(heavy & set(sys.modules)))"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

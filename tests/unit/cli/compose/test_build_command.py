@@ -133,8 +133,15 @@ def test_an_engine_that_is_away_holds_up_no_images_of_registries(docker: Path) -
 def test_an_engine_that_hangs_is_told(docker: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It ends the command with a sentence, as any other failure of Docker."""
     docker.write_text("#!/bin/sh\nexec sleep 60\n")
-    monkeypatch.setattr("dray.cli.compose.docker_client.ASK_LIMIT_S", 0.1)
-    with pytest.raises(FailedPrecondition, match=r"not answered `docker image inspect` for 0\.1 s"):
+    monkeypatch.setattr("dray.cli.compose.docker_client.ENGINE_TIMEOUT_S", 0.1)
+    with pytest.raises(FailedPrecondition, match=r"local images: .* not respond within 0\.1 s"):
+        local_images(["shop-web"])
+
+
+def test_why_the_docker_command_cannot_connect_is_reported(docker: Path) -> None:
+    """Only that command knows the context, and what is wrong with it."""
+    docker.write_text("#!/bin/sh\necho 'context \"prod\" not found' >&2; exit 1\n")
+    with pytest.raises(FailedPrecondition, match='Docker Engine: context "prod" not found'):
         local_images(["shop-web"])
 
 

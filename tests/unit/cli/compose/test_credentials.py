@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from dray.cli.compose.credentials import credentials_of
+from dray.access.registry_logins import credentials_of
 from dray.errors import FailedPrecondition
 from dray.images import names_registry, registry_of
 
@@ -190,3 +190,35 @@ def test_a_helper_that_fails_is_told(
     assert credentials_of(["docker.io"], {"DOCKER_CONFIG": str(tmp_path)}, told.append) == {}
     assert len(told) == warnings
     assert all(said in text for text in told)
+
+
+@pytest.mark.parametrize(
+    ("script", "message"),
+    [
+        ("exec sleep 60", "cannot run docker-credential-mine: .* timed out"),
+        ("echo '[]'", "did not return credentials in Docker's format"),
+        (None, "cannot run docker-credential-mine: .*No such file"),
+    ],
+    ids=["hangs", "other output", "missing"],
+)
+def test_an_unusable_helper_is_an_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str | None, message: str
+) -> None:
+    """A helper that waits for a keychain's password does not hang the command."""
+    if script is not None:
+        program = tmp_path / "docker-credential-mine"
+        program.write_text(f"#!/bin/sh\n{script}\n")
+        program.chmod(0o755)
+    if "timed out" in message:
+        monkeypatch.setattr("dray.access.credential_helper.HELPER_TIMEOUT_S", 0.05)
+    monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
+    with pytest.raises(FailedPrecondition, match=message):
+        _found(tmp_path, {"credsStore": "mine"}, "registry.example")
+
+
+def test_the_key_of_docker_login_wins_for_docker_hub(tmp_path: Path) -> None:
+    """Other tools leave entries under `docker.io`, which `docker login` does not renew."""
+    config = {
+        "auths": {"docker.io": {"auth": _auth("old", "p")}, "https://index.docker.io/v1/": AUTH}
+    }
+    assert _found(tmp_path, config, "docker.io") == {"docker.io": AUTH}

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import io
-import json
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
 import dray.cli.compose.image_transfer
-from dray.cli.compose.docker_client import LocalImage, _local_image
+from dray.cli.compose.docker_client import LocalImage, _parse_inspection
 from dray.cli.compose.image_transfer import images_to_send, send_images, with_content_references
 from dray.compose import Build
 from dray.errors import Unavailable
@@ -63,15 +63,16 @@ def test_only_images_without_a_registry_are_sent() -> None:
 )
 def test_what_its_registry_calls_an_image(reference: str, told: str) -> None:
     """The digest is that of the reference's own repository, however Docker writes it."""
-    shown = f'{ID} ["elsewhere.example/web@sha256:aa","{told}@sha256:fe"]\n'
-    assert _local_image(reference, shown) == LocalImage(ID, "sha256:fe")
-    assert _local_image(reference, f"{ID} null") == LocalImage(ID)
+    shown = {"Id": ID, "RepoDigests": ["elsewhere.example/web@sha256:aa", f"{told}@sha256:fe"]}
+    assert _parse_inspection(reference, shown) == LocalImage(ID, "sha256:fe")
+    assert _parse_inspection(reference, {"Id": ID, "RepoDigests": None}) == LocalImage(ID)
 
 
-def _shown(image_id: str, store: str, **fields: object) -> str:
+def _shown(image_id: str, store: str, **fields: object) -> dict[str, Any]:
     """Return what Docker 28.5 shows of a built image."""
     digest = image_id if store == "containerd" else "sha256:fe"
-    whole = {
+    return {
+        "RepoDigests": [f"web@{digest}"],
         "Id": image_id,
         "Created": "2026-12-21T20:24:32.898090304Z",
         "Architecture": "amd64",
@@ -80,24 +81,23 @@ def _shown(image_id: str, store: str, **fields: object) -> str:
         "Config": {"Cmd": ["sh"], "Env": ["PATH=/bin"], "Entrypoint": None, "User": ""},
         **fields,
     }
-    return f'{image_id} ["web@{digest}"] {json.dumps(whole)}\n'
 
 
 def test_a_build_that_comes_to_the_same_is_the_same_image() -> None:
     """The id of containerd's store covers when it was built; that of the older one does not."""
-    first = _local_image("web", _shown("sha256:aa", "containerd"))
+    first = _parse_inspection("web", _shown("sha256:aa", "containerd"))
     again = _shown(
         "sha256:bb", "containerd", Created="", Config={"Env": ["PATH=/bin"], "Cmd": ["sh"]}
     )
-    assert first.content == _local_image("web", again).content != ""
+    assert first.content == _parse_inspection("web", again).content != ""
     for field, value in (
         ("Architecture", "arm64"),
         ("RootFS", {"Type": "layers", "Layers": ["sha256:1df5"]}),
         ("Config", {"Cmd": ["sh"]}),
     ):
-        other = _local_image("web", _shown("sha256:aa", "containerd", **{field: value}))
+        other = _parse_inspection("web", _shown("sha256:aa", "containerd", **{field: value}))
         assert other.content != first.content, field
-    assert _local_image("web", _shown("sha256:aa", "overlay2")) == LocalImage(
+    assert _parse_inspection("web", _shown("sha256:aa", "overlay2")) == LocalImage(
         "sha256:aa", "sha256:fe"
     )
     builds = (Build("web", "web", {}),)

@@ -12,8 +12,9 @@ from dray.cli.swarm.reading import read_swarm
 from dray.cli.swarm.secrets import extract_secrets
 from dray.cli.swarm.swarm_services import SwarmServices
 from dray.docker_api.core.answers.log_frames import frame
-from dray.docker_api.engine import EngineReply
 from dray.errors import FailedPrecondition, InvalidRequest
+from dray.host.engine_client import EngineClient
+from tests.fakes.scripted_engine import Response, ScriptedEngine
 from tests.unit.cli.swarm.builders import (
     a_file,
     a_listed_service,
@@ -31,11 +32,12 @@ TASK = {
 }
 
 
-class FakeEngine:
+class FakeEngine(EngineClient):
     """Answers by method and path; a list is answered one after the other, and its last stays."""
 
     def __init__(self, **answers: Any) -> None:
         """Know what a manager knows."""
+        super().__init__(ScriptedEngine(self._respond).dial)
         self.answers: dict[str, Any] = {
             "GET /info": {"Swarm": {"NodeID": "n1"}},
             "GET /nodes/n1": NODE,
@@ -49,7 +51,7 @@ class FakeEngine:
         self.asked: list[str] = []
         self.sent: list[bytes] = []
 
-    async def ask(self, method: str, uri: str, *, body: bytes = b"") -> EngineReply:
+    def _respond(self, method: str, uri: str, body: bytes) -> Response:
         """Answer a request; what is not known is there and empty."""
         path = f"{method} {uri.partition('?')[0]}"
         self.asked.append(path)
@@ -59,21 +61,17 @@ class FakeEngine:
             answer = answer.pop(0)
         elif path == "GET /tasks":
             answer = answer[0]
-        if isinstance(answer, EngineReply):
-            return answer
-        content = answer if isinstance(answer, bytes) else json.dumps(answer).encode()
-        return EngineReply(200, {}, content)
+        return answer if isinstance(answer, Response) else Response(answer)
 
 
-def refused(status: int, message: str) -> EngineReply:
+def refused(status: int, message: str) -> Response:
     """Return an answer with an error."""
-    return EngineReply(status, {}, json.dumps({"message": message}).encode())
+    return Response({"message": message}, status)
 
 
 async def hand_over(engine: FakeEngine) -> Any:
     """Have the secret `shop_pw` handed over."""
-    fake: Any = engine
-    return await extract_secrets(fake, Clock(), [a_file("shop_pw", "shop")])
+    return await extract_secrets(engine, Clock(), [a_file("shop_pw", "shop")])
 
 
 def is_tidy(engine: FakeEngine) -> bool:
@@ -125,7 +123,7 @@ async def test_a_swarm_is_read() -> None:
     attached = {"Networks": [{"Target": "own"}, {"Target": "shop_default"}]}
     service = a_listed_service("shop_db", "shop", template=attached)
     held = service | {"Spec": stopped_spec(service["Spec"], ["n2"])}
-    engine: Any = FakeEngine(
+    engine = FakeEngine(
         **{
             "GET_/services": [held],
             "GET_/tasks": [[], []],
@@ -149,9 +147,9 @@ async def test_a_swarm_is_read() -> None:
     ],
     ids=["no manager", "broken"],
 )
-async def test_an_engine_that_refuses(reply: EngineReply, error: type[Exception]) -> None:
+async def test_an_engine_that_refuses(reply: Response, error: type[Exception]) -> None:
     """Who is on the wrong machine is told so."""
-    engine: Any = FakeEngine(**{"GET_/services": reply})
+    engine = FakeEngine(**{"GET_/services": reply})
     with pytest.raises(error):
         await read_swarm(engine)
 
@@ -159,7 +157,7 @@ async def test_an_engine_that_refuses(reply: EngineReply, error: type[Exception]
 async def test_what_is_stopped_goes_on_where_its_data_is() -> None:
     """Else the Swarm would start it on any machine, with an empty volume."""
     service = a_listed_service("db", container={"Mounts": [a_mount("data")]})
-    engine: Any = FakeEngine(
+    engine = FakeEngine(
         **{
             "GET_/services": [service],
             "GET_/nodes": [a_swarm_node("n1"), a_swarm_node("n2")],
@@ -172,3 +170,14 @@ async def test_what_is_stopped_goes_on_where_its_data_is() -> None:
     assert stopped["Spec"]["Mode"] == {"Replicated": {"Replicas": 0}}
     again = original_service(stopped)["Spec"]["TaskTemplate"]
     assert again["Placement"]["Constraints"] == ["node.id == id-n2"]
+
+
+async def test_an_update_keeps_fields_that_the_sdk_does_not_know() -> None:
+    """A stopped service must be restorable exactly, also on a newer Swarm."""
+    service = a_listed_service("db")
+    service["Spec"]["NewField"] = {"Value": 1}
+    engine = FakeEngine(**{"GET_/services": [service], "GET_/tasks": [[]]})
+    await SwarmServices(engine, Clock(), 5.0).stop(["db"])
+    sent = engine.sent[engine.asked.index("POST /services/db/update")]
+    assert sent.startswith(b"/services/db/update?version=")
+    assert json.loads(sent[sent.index(b"{") :])["NewField"] == {"Value": 1}
