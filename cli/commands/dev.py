@@ -70,7 +70,7 @@ async def _run(settings: DevSettings, context: Context) -> ExitCode:
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, main.cancel)
     try:
-        async with DevCluster(settings, lambda text: _print_line(context, text)).up() as children:
+        async with DevCluster(settings, lambda text: _print_line(context, text)).up() as supervisor:
             _print_line(
                 context, f"the cluster is up at {settings.api}; its data is in {settings.data}"
             )
@@ -78,7 +78,7 @@ async def _run(settings: DevSettings, context: Context) -> ExitCode:
             host_flag = f"--host {settings.api} " if context.settings.context else ""
             _print_line(context, f"Try `dray {host_flag}up -f compose.yaml` in another terminal.")
             _print_line(context, "Ctrl-C stops dray.")
-            await children.keep_running()
+            await supervisor.run_forever()
     except asyncio.CancelledError:
         _print_line(
             context, "stopped; containers keep running, and the next `dray dev` takes them over"

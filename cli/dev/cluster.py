@@ -8,26 +8,30 @@ import os
 import random
 import re
 import shutil
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from dray.addresses import HostPort
-from dray.cli.dev.children import STOP_TIMEOUT_S, Child, ChildSupervisor
 from dray.client import Client, ClientLimits
 from dray.cluster.ports import API_PORT, GOSSIP_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.processes import DRAY, take_lock
+from dray.host.supervision.daemons import Program
+from dray.host.supervision.supervisor import RESTART_BACKOFF, ProcessSupervisor
 from dray.model import NodeCondition
 from dray.names import dns_label
+from dray.retry import Backoff
 
-__all__ = ["DevCluster", "DevSettings"]
+__all__ = ["DevCluster", "DevSettings", "create_supervisor"]
 
 HOST: Final = "127.0.0.1"
 CONNECT_TIMEOUT_S: Final = 1.0
 POLL_INTERVAL_S: Final = 0.1
 INIT_TIMEOUT_S: Final = 30.0
+STOP_TIMEOUT_S: Final = 20.0  # from SIGTERM to SIGKILL
+FATAL_EXITS_PER_MINUTE: Final = 5
 ETCD_QUOTA_BYTES: Final = 2 * 1024**3
 CALL_TIMEOUT_S: Final = 2.0  # for one call to a starting scheduler
 _LIMITS: Final = ClientLimits(
@@ -78,7 +82,7 @@ class DevCluster:
         self._logs = settings.data / "log"
 
     @contextlib.asynccontextmanager
-    async def up(self) -> AsyncIterator[ChildSupervisor]:
+    async def up(self) -> AsyncIterator[ProcessSupervisor]:
         """Start all processes in order, and stop them when the block exits.
 
         Containers keep running: the node daemon leaves them, and the next one adopts them.
@@ -88,17 +92,18 @@ class DevCluster:
                 says what and why. Nothing runs any more.
         """
         lock = await asyncio.to_thread(self._prepare)
-        children = ChildSupervisor(self._logs, self._report, random.Random())
+        programs = (self._etcd(), self._scheduler(), self._node())
+        supervisor = create_supervisor(programs, self._logs, self._report)
         try:
             await self._wait_for_free_ports()
-            for child in (self._etcd(), self._scheduler(), self._node()):
-                took_s = await children.start(child)
-                self._report(f"{child.name:<10} ready in {took_s:.1f} s")
-                if child.name == "etcd":
-                    await self._init(children)
-            yield children
+            for program in programs:
+                took_s = await supervisor.start_and_wait_until_ready(program.name)
+                self._report(f"{program.name:<10} ready in {took_s:.1f} s")
+                if program.name == "etcd":
+                    await self._init(supervisor)
+            yield supervisor
         finally:
-            await children.stop()
+            await supervisor.stop_all()
             os.close(lock)
 
     def _prepare(self) -> int:
@@ -131,7 +136,7 @@ class DevCluster:
                     f"port {port} of this machine is in use", hint="is another `dray dev` running?"
                 )
 
-    async def _init(self, children: ChildSupervisor) -> None:
+    async def _init(self, supervisor: ProcessSupervisor) -> None:
         """Run `dray init`, which does nothing if an earlier run created the cluster."""
         command = (*DRAY, "init", "--if-absent", "--etcd", self._settings.etcd_url)
         process = await asyncio.create_subprocess_exec(
@@ -140,7 +145,7 @@ class DevCluster:
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
         )
-        idle_timeout = children.create_idle_timeout(INIT_TIMEOUT_S, process.pid)
+        idle_timeout = supervisor.create_idle_timeout(INIT_TIMEOUT_S, process.pid)
         finished = asyncio.create_task(process.communicate())
         while not (await asyncio.wait({finished}, timeout=POLL_INTERVAL_S))[0]:
             if await idle_timeout.is_over():
@@ -153,7 +158,7 @@ class DevCluster:
         if process.returncode:
             raise FailedPrecondition(f"`dray init` failed: {output.decode().strip()}")
 
-    def _etcd(self) -> Child:
+    def _etcd(self) -> Program:
         settings = self._settings
         peer = f"http://{HOST}:{settings.etcd_port + 1}"
         flags = {
@@ -168,9 +173,9 @@ class DevCluster:
             "log-level": "warn",
         }
         command = ("etcd", *(f"--{name}={value}" for name, value in flags.items()))
-        return Child("etcd", command, _port_probe(settings.etcd_port))
+        return _create_program("etcd", command, _port_probe(settings.etcd_port))
 
-    def _scheduler(self) -> Child:
+    def _scheduler(self) -> Program:
         settings = self._settings
         command = (
             *(*DRAY, "scheduler", "run"),
@@ -179,9 +184,9 @@ class DevCluster:
             *("--metrics-listen", f"{HOST}:{settings.metrics_port}"),
             *("--data", str(settings.data / "scheduler")),
         )
-        return Child("scheduler", command, self._has_leader)
+        return _create_program("scheduler", command, self._has_leader)
 
-    def _node(self) -> Child:
+    def _node(self) -> Program:
         settings = self._settings
         command = (
             *(*DRAY, "node", "run"),
@@ -191,7 +196,7 @@ class DevCluster:
             *("--docker-host", settings.docker_host),
             *("--data", str(settings.data / "node")),
         )
-        return Child("node", command, self._has_node)
+        return _create_program("node", command, self._has_node)
 
     async def _has_leader(self) -> bool:
         async with Client([self._settings.api], limits=_LIMITS) as client:
@@ -205,6 +210,30 @@ class DevCluster:
                 nodes = (await client.list_nodes()).nodes
                 return any(node.condition is NodeCondition.READY for node in nodes)
         return False
+
+
+def create_supervisor(
+    programs: Sequence[Program],
+    log_directory: Path,
+    report: Callable[[str], None],
+    restart_backoff: Backoff = RESTART_BACKOFF,
+) -> ProcessSupervisor:
+    """Return a supervisor that reports only problems, and gives up on a crash loop."""
+    return ProcessSupervisor(
+        programs,
+        log_directory,
+        report,
+        random.Random(),
+        restart_backoff,
+        fatal_exits_per_minute=FATAL_EXITS_PER_MINUTE,
+        report_starts_and_stops=False,
+    )
+
+
+def _create_program(
+    name: str, command: tuple[str, ...], readiness_probe: Callable[[], Awaitable[bool]]
+) -> Program:
+    return Program(name, command, stop_timeout_s=STOP_TIMEOUT_S, readiness_probe=readiness_probe)
 
 
 def _lock(data: Path) -> int:

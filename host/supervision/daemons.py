@@ -3,47 +3,73 @@
 from __future__ import annotations
 
 import sys
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable
+from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
+from typing import Final
 
 from dray.cluster.docker_sockets import ALL_CALLS, QUESTIONS
 from dray.host.layout import Layout
 from dray.host.processes import DRAY
 
-__all__ = ["Daemon", "daemons_of"]
+__all__ = ["STOP_ORDER", "Daemon", "Program", "daemons_of"]
+
+# The node reports its shutdown to the next leader, which stores it in etcd.
+STOP_ORDER: Final = ("docker-api", "scheduler", "node", "etcd")
 
 
 @dataclass(frozen=True, slots=True)
-class Daemon:
-    """A daemon that a host may run.
+class Program:
+    """A command that a supervisor keeps running.
 
     Attributes:
-        name: Its name in messages and in `Services`.
-        settings: Its settings file; a host runs the daemon if the file exists.
+        name: Its name in messages, in its log's file name and in `Services`.
         command: Its command line.
-        sockets: For socket activation: the first connection starts the daemon, which gets them
+        activation_sockets: The first connection to one of these starts the program, which gets them
             through `--listeners`, and they outlive it. Empty if it always runs.
-        stop_limit_s: From SIGTERM to SIGKILL, as in its systemd unit.
+        stop_timeout_s: From SIGTERM to SIGKILL, as in a systemd unit.
+        readiness_probe: Polled after each start until it succeeds. A program with a probe must
+            become ready: any other outcome of a start is fatal for the supervisor.
+        ready_timeout_s: Counts only idle time, so that a slow host does not time out.
     """
 
     name: str
-    settings: Path
     command: tuple[str, ...]
-    sockets: tuple[Path, ...] = ()
+    _: KW_ONLY
+    activation_sockets: tuple[Path, ...] = ()
     stop_timeout_s: float = 90.0
+    readiness_probe: Callable[[], Awaitable[bool]] | None = None
+    ready_timeout_s: float = 30.0
+
+    def is_enabled(self) -> bool:
+        """Return whether it should run. Overrides may read the disk."""
+        return True
+
+
+@dataclass(frozen=True, slots=True)
+class Daemon(Program):
+    """A program that a host runs if its settings file exists."""
+
+    settings: Path
+
+    def is_enabled(self) -> bool:
+        """Return whether its settings file exists."""
+        return self.settings.exists()
 
 
 def daemons_of(layout: Layout) -> tuple[Daemon, ...]:
     """Return all daemons that a host may run, in start order."""
     store = layout.store_settings
     start = (sys.executable, "-P", "-m", "dray.cli.machine.store.start", str(store))
-    etcd = Daemon("etcd", store, start, stop_timeout_s=10.0)
+    etcd = Daemon("etcd", start, store, stop_timeout_s=10.0)
     settings = layout.node_settings
     api = Daemon(
         "docker-api",
-        settings,
         (*DRAY, "docker-api", "--config", str(settings)),
-        tuple(layout.root / "run/dray" / name for name in (ALL_CALLS, QUESTIONS)),
+        settings,
+        activation_sockets=tuple(
+            layout.root / "run/dray" / name for name in (ALL_CALLS, QUESTIONS)
+        ),
     )
     return (
         etcd,
@@ -54,4 +80,4 @@ def daemons_of(layout: Layout) -> tuple[Daemon, ...]:
 
 
 def _dray_daemon(name: str, settings: Path) -> Daemon:
-    return Daemon(name, settings, (*DRAY, name, "run", "--config", str(settings)))
+    return Daemon(name, (*DRAY, name, "run", "--config", str(settings)), settings)

@@ -12,9 +12,9 @@ from dray.errors import FailedPrecondition
 from dray.host.layout import Layout
 from dray.host.processes import take_lock
 from dray.host.supervision.control import listening, serve
-from dray.host.supervision.daemons import daemons_of
+from dray.host.supervision.daemons import STOP_ORDER, daemons_of
 from dray.host.supervision.services import control_socket, has_systemd
-from dray.host.supervision.supervisor import Supervisor
+from dray.host.supervision.supervisor import ProcessSupervisor
 
 __all__ = ["run_daemons"]
 
@@ -29,7 +29,7 @@ async def run_daemons(layout: Layout, report: Callable[[str], None]) -> None:
     """
     lock = await asyncio.to_thread(_prepare, layout)
     daemons = daemons_of(layout)
-    supervisor = Supervisor(daemons, layout.logs, report, random.Random())
+    supervisor = ProcessSupervisor(daemons, layout.logs, report, random.Random())
 
     async def answer(question: str) -> str:
         verb, _, name = question.partition(" ")
@@ -45,19 +45,19 @@ async def run_daemons(layout: Layout, report: Callable[[str], None]) -> None:
             case "restart":
                 await supervisor.restart(name)
             case "failure":
-                return await supervisor.failure(name)
+                return await supervisor.describe_failure(name)
         return ""
 
-    if not await asyncio.to_thread(lambda: any(daemon.settings.exists() for daemon in daemons)):
+    if not await asyncio.to_thread(lambda: any(daemon.is_enabled() for daemon in daemons)):
         report(NOT_IN_CLUSTER_MESSAGE)
     try:
         async with listening(control_socket(layout)) as server, asyncio.TaskGroup() as group:
-            group.create_task(supervisor.follow(), name="follow")
+            group.create_task(supervisor.run_forever(), name="supervisor")
             group.create_task(serve(server, answer), name="control")
     except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
     finally:
-        await supervisor.end()
+        await supervisor.stop_all(first=STOP_ORDER)
         os.close(lock)
 
 

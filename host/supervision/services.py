@@ -148,7 +148,7 @@ class Systemd:
 
     def _units_of(self, name: str) -> tuple[str, ...]:
         """Return a daemon's units; the first is what starts with the host."""
-        sockets = (f"dray-{name}.socket",) if self._daemons[name].sockets else ()
+        sockets = (f"dray-{name}.socket",) if self._daemons[name].activation_sockets else ()
         return (*sockets, _unit_name(name))
 
     def _install(self, daemon: Daemon) -> None:
@@ -162,7 +162,7 @@ class Systemd:
         *sockets, name = self._units_of(daemon.name)
         command = (program, *daemon.command[1:])
         if sockets:
-            numbers = range(FIRST_SOCKET_FD, FIRST_SOCKET_FD + len(daemon.sockets))
+            numbers = range(FIRST_SOCKET_FD, FIRST_SOCKET_FD + len(daemon.activation_sockets))
             command = (*command, "--listeners", ",".join(map(str, numbers)))
         (packaged,) = PACKAGED_UNITS.rglob(name)
         (self._units / name).write_text(unit_text(packaged.read_text("utf-8"), command), "utf-8")

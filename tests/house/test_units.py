@@ -142,10 +142,12 @@ def test_dockers_api_is_served_where_nodes_look_for_it() -> None:
     """In the folder of its daemon, by a unit that says the same as what `dray init` makes."""
     daemon = DAEMONS["docker-api"]
     text = (FOLDER / "dray-docker-api.socket").read_text()
-    assert re.findall("^ListenStream=(.*)$", text, re.MULTILINE) == list(map(str, daemon.sockets))
+    assert re.findall("^ListenStream=(.*)$", text, re.MULTILINE) == list(
+        map(str, daemon.activation_sockets)
+    )
     found = settings("node")
     assert isinstance(found, NodeSettings)
-    assert {each.parent for each in daemon.sockets} == {found.run_dir}
+    assert {each.parent for each in daemon.activation_sockets} == {found.run_dir}
     command = shlex.split(unit("docker-api")["Service"]["ExecStart"])[1:]
     own = daemon.command[daemon.command.index("docker-api") :]
     assert command == [*own, "--listeners", "3,4"]

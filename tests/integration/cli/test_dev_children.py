@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import os
-import random
 import signal
 import sys
 from collections.abc import Awaitable, Callable
@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.dev.children import Child, ChildSupervisor
+from dray.cli.dev.cluster import create_supervisor
 from dray.errors import FailedPrecondition
+from dray.host.supervision.daemons import Program
 from dray.retry import Backoff
 
 QUICK = Backoff(first_s=0.01, max_s=0.02)
@@ -49,61 +50,67 @@ def _after(path: Path, count: int) -> Callable[[], Awaitable[bool]]:
     return is_ready
 
 
-def _waiting(path: Path, name: str, ready_after: int) -> Child:
+def _waiting(path: Path, name: str, ready_after: int) -> Program:
     command = (sys.executable, "-c", WAITS, str(path), name)
-    return Child(name, command, _after(path, ready_after), ready_timeout_s=LIMIT_S)
+    return Program(
+        name, command, readiness_probe=_after(path, ready_after), ready_timeout_s=LIMIT_S
+    )
 
 
 async def test_a_child_that_ends_is_started_again(tmp_path: Path) -> None:
     """A killed process has a successor, and the person is told."""
     told: list[str] = []
-    children = ChildSupervisor(tmp_path, told.append, random.Random(1), QUICK)
     path = tmp_path / "told"
-    await children.start(_waiting(path, "a", 1))
-    keeping = asyncio.create_task(children.keep_running())
+    supervisor = create_supervisor([_waiting(path, "a", 1)], tmp_path, told.append, QUICK)
+    await supervisor.start_and_wait_until_ready("a")
+    keeping = asyncio.create_task(supervisor.run_forever())
     os.kill(int((await _lines(path))[0].split()[1]), signal.SIGKILL)
     async with asyncio.timeout(LIMIT_S):
         while len(await _lines(path)) < 2:
             await asyncio.sleep(0.01)
-    assert told == ["a ended with status -9 and is started again"]
+    assert told == ["a          exited with status -9; restarting it in 0.0 s"]
     keeping.cancel()
     await asyncio.wait({keeping})
-    await children.stop()
+    await supervisor.stop_all()
     assert [line.split()[0] for line in await _lines(path)] == ["start", "start", "end"]
 
 
 async def test_children_end_in_reverse(tmp_path: Path) -> None:
     """What was started last ends first."""
-    children = ChildSupervisor(tmp_path, print, random.Random(1), QUICK)
     path = tmp_path / "told"
-    await children.start(_waiting(path, "a", 1))
-    await children.start(_waiting(path, "b", 2))
-    await children.stop()
+    programs = [_waiting(path, "a", 1), _waiting(path, "b", 2)]
+    supervisor = create_supervisor(programs, tmp_path, print, QUICK)
+    await supervisor.start_and_wait_until_ready("a")
+    await supervisor.start_and_wait_until_ready("b")
+    await supervisor.stop_all()
     assert (await _lines(path))[2:] == ["end b", "end a"]
 
 
 async def test_a_child_that_never_gets_ready_says_why(tmp_path: Path) -> None:
     """The end of its log is in the message."""
-    children = ChildSupervisor(tmp_path, print, random.Random(1), QUICK)
     command = (sys.executable, "-c", "import sys; sys.exit('no such port')")
-    child = Child("a", command, _after(tmp_path / "nothing", 1), ready_timeout_s=LIMIT_S)
-    with pytest.raises(FailedPrecondition, match=r"(?s)a ended with status 1; .*no such port"):
-        await children.start(child)
-    await children.stop()
+    program = Program(
+        "a", command, readiness_probe=_after(tmp_path / "nothing", 1), ready_timeout_s=LIMIT_S
+    )
+    supervisor = create_supervisor([program], tmp_path, print, QUICK)
+    with pytest.raises(FailedPrecondition, match=r"(?s)a exited with status 1; .*no such port"):
+        await supervisor.start_and_wait_until_ready("a")
+    await supervisor.stop_all()
 
 
 async def test_a_child_that_keeps_ending_is_given_up(tmp_path: Path) -> None:
     """Five ends in a minute are enough."""
-    children = ChildSupervisor(tmp_path, print, random.Random(1), QUICK)
 
     async def at_once() -> bool:
         return True
 
-    await children.start(Child("a", (sys.executable, "-c", "print('ouch')"), at_once))
-    with pytest.raises(FailedPrecondition, match=r"(?s)stopped 5 times in a minute.*ouch"):
+    program = Program("a", (sys.executable, "-c", "print('ouch')"), readiness_probe=at_once)
+    supervisor = create_supervisor([program], tmp_path, print, QUICK)
+    await supervisor.start_and_wait_until_ready("a")
+    with pytest.raises(FailedPrecondition, match=r"(?s)exited 5 times in a minute.*ouch"):
         async with asyncio.timeout(LIMIT_S):
-            await children.keep_running()
-    await children.stop()
+            await supervisor.run_forever()
+    await supervisor.stop_all()
 
 
 WORKS = """
@@ -117,19 +124,52 @@ time.sleep(60)
 
 async def test_a_slow_start_is_waited_for(tmp_path: Path) -> None:
     """What works, or would if it had a processor, may take longer than its limit."""
-    children = ChildSupervisor(tmp_path, print, random.Random(1), QUICK)
     path = tmp_path / "told"
     command = (sys.executable, "-c", WORKS, str(path))
-    took_s = await children.start(Child("a", command, _after(path, 1), ready_timeout_s=0.5))
+    program = Program("a", command, readiness_probe=_after(path, 1), ready_timeout_s=0.5)
+    supervisor = create_supervisor([program], tmp_path, print, QUICK)
+    took_s = await supervisor.start_and_wait_until_ready("a")
     assert took_s > 1.0
-    await children.stop()
+    await supervisor.stop_all()
 
 
 async def test_a_child_that_only_waits_is_given_up(tmp_path: Path) -> None:
     """The message says that it waited, and that it has written nothing."""
-    children = ChildSupervisor(tmp_path, print, random.Random(1), QUICK)
     command = (sys.executable, "-c", "import time; time.sleep(60)")
-    child = Child("a", command, _after(tmp_path / "nothing", 1), ready_timeout_s=0.5)
+    program = Program(
+        "a", command, readiness_probe=_after(tmp_path / "nothing", 1), ready_timeout_s=0.5
+    )
+    supervisor = create_supervisor([program], tmp_path, print, QUICK)
     with pytest.raises(FailedPrecondition, match=r"still not ready .* log .*a\.log is empty"):
-        await children.start(child)
-    await children.stop()
+        await supervisor.start_and_wait_until_ready("a")
+    await supervisor.stop_all()
+
+
+async def test_a_child_without_its_program_is_fatal(tmp_path: Path) -> None:
+    """`dray dev` fails at once, where `dray daemon` would retry."""
+    program = Program("a", ("no-such-program",), readiness_probe=_after(tmp_path / "nothing", 1))
+    supervisor = create_supervisor([program], tmp_path, print, QUICK)
+    with pytest.raises(FailedPrecondition, match="no-such-program"):
+        await supervisor.start_and_wait_until_ready("a")
+    await supervisor.stop_all()
+
+
+async def test_a_child_that_is_not_ready_stops_in_order(tmp_path: Path) -> None:
+    """A readiness timeout after a restart is fatal, and later programs still stop first."""
+    path = tmp_path / "events"
+
+    async def is_first_start() -> bool:
+        return len(await _lines(path)) == 1
+
+    first = dataclasses.replace(
+        _waiting(path, "a", 1), readiness_probe=is_first_start, ready_timeout_s=1.0
+    )
+    supervisor = create_supervisor([first, _waiting(path, "b", 2)], tmp_path, print, QUICK)
+    await supervisor.start_and_wait_until_ready("a")
+    await supervisor.start_and_wait_until_ready("b")
+    os.kill(int((await _lines(path))[0].split()[1]), signal.SIGKILL)
+    with pytest.raises(FailedPrecondition, match="a is still not ready"):
+        async with asyncio.timeout(LIMIT_S):
+            await supervisor.run_forever()
+    await supervisor.stop_all()
+    assert (await _lines(path))[3:] == ["end b", "end a"]

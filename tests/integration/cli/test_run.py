@@ -17,9 +17,9 @@ import pytest
 from dray.host.layout import Layout
 from dray.host.processes import DRAY
 from dray.host.supervision.control import ask, listening, serve
-from dray.host.supervision.daemons import Daemon
+from dray.host.supervision.daemons import STOP_ORDER, Daemon
 from dray.host.supervision.services import ForegroundServices, control_socket
-from dray.host.supervision.supervisor import STOP_ORDER, Supervisor
+from dray.host.supervision.supervisor import ProcessSupervisor
 from dray.retry import Backoff
 
 LIMIT_S = 30.0
@@ -126,7 +126,7 @@ async def test_a_daemon_that_ends_is_started_again(machine: Machine) -> None:
         os.kill(int(started.split()[1]), signal.SIGKILL)
         assert await machine.events(2) == ["start", "start"]
         assert any(
-            "etcd       ended with status -9" in line for line in await lines(machine.said, 2)
+            "etcd       exited with status -9" in line for line in await lines(machine.said, 2)
         )
 
 
@@ -209,16 +209,16 @@ async def test_daemons_end_in_order(machine: Machine) -> None:
     await machine.get_etcd()
     root = machine.layout.root
     daemons = [
-        Daemon(name, machine.layout.store_settings, (str(root / "bin/etcd"),))
+        Daemon(name, (str(root / "bin/etcd"),), machine.layout.store_settings)
         for name in ("etcd", "scheduler", "node")
     ]
     said: list[str] = []
-    supervisor = Supervisor(daemons, root, said.append, random.Random(1), QUICK)
-    following = asyncio.create_task(supervisor.follow())
+    supervisor = ProcessSupervisor(daemons, root, said.append, random.Random(1), QUICK)
+    following = asyncio.create_task(supervisor.run_forever())
     assert await machine.events(3) == ["start"] * 3
     following.cancel()
     await asyncio.wait({following})
-    await supervisor.end()
+    await supervisor.stop_all(first=STOP_ORDER)
     ends = [name for name in STOP_ORDER if name != "docker-api"]
     assert [line.split()[0] for line in said] == ["etcd", "scheduler", "node", *ends]
 
@@ -249,15 +249,15 @@ async def test_a_daemon_runs_when_somebody_connects(tmp_path: Path) -> None:
     program, path, said = tmp_path / "asked", tmp_path / "run/api.sock", list[str]()
     await asyncio.to_thread(program.write_text, ASKED.format(python=sys.executable))
     await asyncio.to_thread(program.chmod, 0o755)
-    daemon = Daemon("api", program, (str(program),), (path,))
-    supervisor = Supervisor([daemon], tmp_path, said.append, random.Random(1), QUICK)
-    following = asyncio.create_task(supervisor.follow())
+    daemon = Daemon("api", (str(program),), program, activation_sockets=(path,))
+    supervisor = ProcessSupervisor([daemon], tmp_path, said.append, random.Random(1), QUICK)
+    following = asyncio.create_task(supervisor.run_forever())
     async with asyncio.timeout(LIMIT_S):
         while not await asyncio.to_thread(path.exists):
             await asyncio.sleep(0.01)
         made = (await asyncio.to_thread(path.stat)).st_ino
         assert not said
-        assert await supervisor.failure("api") == ""
+        assert await supervisor.describe_failure("api") == ""
         first = await ask()
         assert first.isdigit()
         await supervisor.restart("api")
@@ -272,13 +272,13 @@ async def test_a_daemon_runs_when_somebody_connects(tmp_path: Path) -> None:
 async def test_a_daemon_without_its_program_says_so(tmp_path: Path) -> None:
     """It is tried again and again: somebody may install it."""
     said: list[str] = []
-    daemon = Daemon("etcd", tmp_path, ("no-such-etcd",))
-    supervisor = Supervisor([daemon], tmp_path, said.append, random.Random(1), QUICK)
-    following = asyncio.create_task(supervisor.follow())
+    daemon = Daemon("etcd", ("no-such-etcd",), tmp_path)
+    supervisor = ProcessSupervisor([daemon], tmp_path, said.append, random.Random(1), QUICK)
+    following = asyncio.create_task(supervisor.run_forever())
     async with asyncio.timeout(LIMIT_S):
         while sum("no-such-etcd" in line for line in said) < 2:
             await asyncio.sleep(0.01)
-    assert "no-such-etcd" in await supervisor.failure("etcd")
+    assert "no-such-etcd" in await supervisor.describe_failure("etcd")
     following.cancel()
     await asyncio.wait({following})
-    await supervisor.end()
+    await supervisor.stop_all(first=STOP_ORDER)
