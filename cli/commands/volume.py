@@ -305,12 +305,12 @@ async def _move(args: argparse.Namespace, context: Context) -> ExitCode:
         source, volume = await _find_one_volume(client, context, args, args.volume, is_sure=True)
         if not volume.project:
             raise UsageError(f"{args.volume} belongs to no project: copy it by `dray volume cp`")
+        where = (volume.project, volume.name, args.target)
+        await client.move_volume(*where, Write(dry_run=True))  # refused before anything stops
         if volume.users:
             raise FailedPrecondition(
                 f"{', '.join(volume.users)} uses {args.volume}", hint="stop it first: `dray stop`"
             )
-        where = (volume.project, volume.name, args.target)
-        await client.move_volume(*where, Write(dry_run=True))  # refused before anything is copied
         on_target = await fetch_inventory(client, [args.target])
         if on_target.missing or find_volumes_by_name(volume.name, on_target.nodes):
             reason = (

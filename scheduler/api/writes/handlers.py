@@ -259,9 +259,13 @@ class WriteHandlers:
 
     async def move_volume(self, request: cluster_pb2.MoveVolumeRequest) -> HandlerResult:
         """Record that a volume's data is now on another node."""
+        leader_state = self._states.current().memory  # a dry run is forwarded to the leader
+        observed = leader_state.observed.nodes if leader_state else None
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return move_volume(snapshot, request.project, request.volume, request.node, call)
+            return move_volume(
+                snapshot, request.project, request.volume, request.node, call, observed
+            )
 
         return await self.carry_out(request, draft, is_large=True)  # it looks at all tasks
 

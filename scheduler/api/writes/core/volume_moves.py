@@ -5,10 +5,14 @@ from __future__ import annotations
 import dataclasses
 
 from dray.errors import FailedPrecondition, NotFound
-from dray.model import MountKind, ServiceKey, StoreRevision, is_in_engine
+from dray.model import MountKind, NodeRecord, ServiceKey, StoreRevision, is_in_engine
 from dray.scheduler.api.core.lookup import find_node, refuse_damaged
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
-from dray.scheduler.planning.reconcile.data.copies import next_pin, volume_label
+from dray.scheduler.planning.placement.constraints.eligibility import (
+    ineligibility_reason,
+    may_be_eligible,
+)
+from dray.scheduler.planning.reconcile.data.copies import Nodes, next_pin, volume_label
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
@@ -42,7 +46,12 @@ def volume_in_use_error(service: ServiceKey) -> FailedPrecondition:
 
 
 def move_volume(
-    snapshot: Snapshot, project: str, volume: str, node: str, call: WriteContext
+    snapshot: Snapshot,
+    project: str,
+    volume: str,
+    node: str,
+    call: WriteContext,
+    observed: Nodes | None = None,
 ) -> Draft:
     """Pin a volume to the node that has its data now.
 
@@ -54,14 +63,16 @@ def move_volume(
         volume: Docker's name of the volume.
         node: The node, by name or id.
         call: The call.
+        observed: The leader's view of nodes; None: this scheduler does not lead.
 
     Raises:
         NotFound: The project has no such volume, or there is no such node.
-        FailedPrecondition: A service that mounts it has tasks, which may write to the old copy; or
-            its data is not on a node; or the node has a stale copy.
+        FailedPrecondition: Its data is not on a node; a service that mounts it cannot run on the
+            node, or has tasks that may write to the old copy; or the node has a stale copy.
     """
     refuse_damaged(snapshot, project=project)
-    node_id = find_node(snapshot, node).node_id
+    target = find_node(snapshot, node)
+    node_id = target.node_id
     record = snapshot.projects.get(project)
     declared = [spec for spec in record.spec.volumes if not spec.external] if record else []
     moved = next((spec for spec in declared if spec.name == volume), None)
@@ -72,13 +83,14 @@ def move_volume(
             f"volume {volume} is not stored by a node's Docker Engine, so there is nothing to move"
         )
     using = services_using_volume(snapshot, project, volume)
+    _check_placement(snapshot, using, target, observed or {})  # before asking the user to stop them
     for assignment in snapshot.assignments.values():
         for task in assignment.tasks:
             if task.slot.service_key in using:
                 raise volume_in_use_error(task.slot.service_key)
     old = snapshot.volume_pins.get(VolumeKey(project, volume))
     if old is not None and any(copy.node_id == node_id for copy in old.stale_copies):
-        name, label = snapshot.nodes[node_id].name, volume_label(snapshot, old)
+        name, label = target.name, volume_label(snapshot, old)
         raise FailedPrecondition(
             f"{name} has a stale copy of volume {label}",
             hint=f"remove it with `dray volume rm {label} --node {name}`, or use it with "
@@ -86,6 +98,32 @@ def move_volume(
         )
     pin = next_pin(snapshot, VolumeKey(project, volume), node_id, call.now_unix_s, is_made=True)
     return pin_draft(snapshot, pin, MoveVolumeResponse())
+
+
+def _check_placement(
+    snapshot: Snapshot, services: frozenset[ServiceKey], target: NodeRecord, observed: Nodes
+) -> None:
+    """Refuse a node that a service's constraints, platforms or tolerations exclude.
+
+    Without the node's report, only its stored name, role, labels and taints are checked.
+    """
+    observation = observed.get(target.node_id)
+    info = observation.info if observation else None
+    for key in sorted(services):
+        spec = snapshot.services[key].spec
+        if info is not None:
+            reason = ineligibility_reason(spec, target, info, has_task=False)
+        elif may_be_eligible(spec, target):
+            reason = ""
+        else:
+            reason = "does not meet its placement constraints or tolerations"
+        if reason:
+            raise FailedPrecondition(
+                f"{key.project}/{key.service} could not start after the move: "
+                f"{target.name} {reason}",
+                hint="choose another node, or first change the node's labels or taints, or the "
+                "service's placement",
+            )
 
 
 def pin_draft(snapshot: Snapshot, pin: VolumePin, reply: object) -> Draft:

@@ -1,0 +1,98 @@
+"""`dray volume move` refuses a node on which the volume's service could not start."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from dray.errors import FailedPrecondition
+from dray.model import (
+    ConstraintOp,
+    Mount,
+    MountKind,
+    Placement,
+    PlacementConstraint,
+    Taint,
+    TaintEffect,
+    VolumeSpec,
+)
+from dray.views import StorageAnswer, StoredVolume
+from tests.builders import a_container, a_node, a_service, a_slot, a_task, node_id
+from tests.contract.client.rig import Cluster, cluster, project_of, running
+from tests.contract.client.test_commands import typed
+
+ON_SSD = PlacementConstraint("node.labels.disk", ConstraintOp.EQUAL, "ssd")
+
+
+@asynccontextmanager
+async def database_cluster(constraint: PlacementConstraint = ON_SSD) -> AsyncIterator[Cluster]:
+    """Deploy shop/db with a volume. n1 and n3 have an SSD, n2 has none, and n4 is tainted."""
+    container = replace(a_container(), mounts=(Mount(MountKind.VOLUME, "data", "/data"),))
+    database = a_service("db", container=container, placement=Placement((constraint,)))
+    ssd, taint = {"disk": "ssd"}, Taint("gpu", effect=TaintEffect.NO_SCHEDULE)
+    async with cluster() as made:
+        await made.register(
+            a_node(1, labels=ssd),
+            a_node(2),
+            a_node(3, labels=ssd),
+            a_node(4, labels=ssd, taints=(taint,)),
+        )
+        made.lead()
+        async with made.client() as client:
+            volumes = (VolumeSpec("data", "shop_data"),)
+            await client.apply_project(replace(project_of(database), volumes=volumes))
+        yield made
+
+
+async def test_the_target_is_checked_before_the_user_is_told_to_stop() -> None:
+    """Otherwise a healthy database is stopped for a move that is refused."""
+    async with database_cluster() as made:
+        task = a_task(1, a_slot(1, "db"))
+        await made.assign({1: [task]})
+        made.report(running(task))
+        made.lead()
+        volume = StoredVolume("shop_data", project="shop", key="data", users=("shop/db.1",))
+        for number in (1, 2, 3, 4):
+            made.first.relays.scripts[node_id(number)] = [
+                StorageAnswer(volumes=(volume,) if number == 1 else ())
+            ]
+        status, _, err = await typed(made, "volume", "move", "shop/data", "n2")
+        assert status == 1
+        assert "n2 does not meet the constraint node.labels.disk == ssd" in err
+        assert "dray stop" not in err
+        status, _, err = await typed(made, "volume", "move", "shop/data", "n3")
+        assert (status, "dray stop shop/db" in err) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("constraint", "target", "reason"),
+    [
+        (ON_SSD, "n2", "does not meet the constraint node.labels.disk == ssd"),
+        (ON_SSD, "n4", "has the taint gpu"),
+        (
+            PlacementConstraint("node.platform.arch", ConstraintOp.EQUAL, "s390x"),
+            "n3",
+            "does not meet the constraint node.platform.arch == s390x",
+        ),
+    ],
+    ids=["label", "taint", "reported attribute"],
+)
+async def test_a_stopped_service_keeps_its_volume_off_an_excluded_node(
+    constraint: PlacementConstraint, target: str, reason: str
+) -> None:
+    """The error names the service, the node and what excludes it."""
+    async with database_cluster(constraint) as made, made.client() as client:
+        with pytest.raises(FailedPrecondition, match=f"shop/db .*: {target} {reason}"):
+            await client.move_volume("shop", "shop_data", target)
+
+
+async def test_without_a_leader_the_stored_labels_decide() -> None:
+    """A scheduler without node reports still refuses n2, and accepts n3."""
+    async with database_cluster() as made, made.client() as client:
+        made.lead_nobody()
+        with pytest.raises(FailedPrecondition, match="n2 does not meet"):
+            await client.move_volume("shop", "shop_data", "n2")
+        await client.move_volume("shop", "shop_data", "n3")
