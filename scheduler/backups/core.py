@@ -48,26 +48,28 @@ class BackupState:
     position: int = 0
 
 
-def is_due(look: BackupState, hour: int) -> bool:
+def is_due(state: BackupState, hour: int) -> bool:
     """Return whether a backup is due now.
 
     Args:
-        look: What is known.
-        hour: Hour of the day at which the first manager does, in UTC.
+        state: The inputs of the decision.
+        hour: Hour of the day, in UTC, at which the first manager makes its backup.
     """
-    offset_s = look.position * STAGGER_S
-    if look.up_s < STARTUP_DELAY_S + offset_s:
+    offset_s = state.position * STAGGER_S
+    if state.up_s < STARTUP_DELAY_S + offset_s:
         return False
-    if look.tried_s is not None and look.tried_s < RETRY_INTERVAL_S:
+    if state.tried_s is not None and state.tried_s < RETRY_INTERVAL_S:
         return False
     # Ignore backups dated in the future: the clock may have been wrong.
-    newest = max((made_s for made_s in look.made_unix_s if made_s <= look.now_unix_s), default=0.0)
-    turn_unix_s = look.now_unix_s - offset_s
+    newest = max(
+        (made_s for made_s in state.made_unix_s if made_s <= state.now_unix_s), default=0.0
+    )
+    turn_unix_s = state.now_unix_s - offset_s
     first_s = hour * 3_600.0
     daily_unix_s = (turn_unix_s - first_s) // _DAY_S * _DAY_S + first_s
-    return any(newest < due_s <= turn_unix_s for due_s in (daily_unix_s, look.keys_unix_s))
+    return any(newest < due_s <= turn_unix_s for due_s in (daily_unix_s, state.keys_unix_s))
 
 
-def stagger_index(me: SchedulerId, schedulers: Collection[SchedulerId]) -> int:
+def stagger_index(this_scheduler: SchedulerId, schedulers: Collection[SchedulerId]) -> int:
     """Return how many of the cluster's schedulers come before this one."""
-    return sum(scheduler_id < me for scheduler_id in schedulers)
+    return sum(scheduler_id < this_scheduler for scheduler_id in schedulers)

@@ -47,18 +47,18 @@ class BackupConfig:
     key: Path
 
 
-def backup_command(plan: BackupConfig) -> tuple[str, ...]:
+def backup_command(config: BackupConfig) -> tuple[str, ...]:
     """Return the command line that makes a backup and prunes old ones."""
     # Only CPU priority is lowered, not I/O priority: etcd's writes may wait for this one's.
     dray = ("nice", "-n", "19", sys.executable, "-P", "-m", "dray.cli")
     return (
         *dray,
         "backup",
-        str(plan.folder),
+        str(config.folder),
         "--keep",
-        str(plan.keep),
+        str(config.keep),
         "--key-file",
-        str(plan.key),
+        str(config.key),
     )
 
 
@@ -67,7 +67,7 @@ class DailyBackups:
 
     def __init__(
         self,
-        plan: BackupConfig,
+        config: BackupConfig,
         scheduler_id: SchedulerId,
         store: Store,
         mirror: Mirror,
@@ -78,7 +78,7 @@ class DailyBackups:
         """Store the dependencies; `run` makes the backups.
 
         Args:
-            plan: The backup settings.
+            config: The backup settings.
             scheduler_id: This scheduler.
             store: Holds this scheduler's record.
             mirror: Lists the other schedulers.
@@ -86,14 +86,14 @@ class DailyBackups:
             log: Logs each backup.
             argv: The backup command; empty: the result of `backup_command`.
         """
-        self._plan = plan
+        self._config = config
         self._scheduler_id = scheduler_id
         self._store = store
         self._mirror = mirror
         self._clock = clock
         self._log = log
-        self._argv = argv or backup_command(plan)
-        self._problem = ""
+        self._backup_argv = argv or backup_command(config)
+        self._last_error = ""
 
     async def run(self) -> None:
         """Make a backup whenever one is due, until cancelled."""
@@ -103,7 +103,9 @@ class DailyBackups:
         while True:
             await clock.sleep(POLL_INTERVAL_S)
             now_s = clock.monotonic_s()
-            made_unix_s, keys_unix_s = await asyncio.to_thread(_read_timestamps, self._plan)
+            made_unix_s, keys_unix_s = await asyncio.to_thread(
+                _read_backup_and_key_mtimes, self._config
+            )
             try:
                 state = BackupState(
                     clock.unix_s(),
@@ -113,39 +115,39 @@ class DailyBackups:
                     keys_unix_s,
                     stagger_index(self._scheduler_id, self._mirror.snapshot.schedulers.keys()),
                 )
-                if is_due(state, self._plan.hour):
+                if is_due(state, self._config.hour):
                     tried_at_s = now_s
-                    await self._back_up()
-                await self._report_problem()
+                    await self._make_backup()
+                await self._store_last_error()
             except DrayError:  # etcd is unavailable; the next poll retries
                 continue
 
-    async def _back_up(self) -> None:
+    async def _make_backup(self) -> None:
         """Make a backup, and remember why it failed."""
         started_s = self._clock.monotonic_s()
-        self._problem = await _run_backup(self._plan.folder, self._argv)
+        self._last_error = await _run_backup(self._config.folder, self._backup_argv)
         duration_ms = round((self._clock.monotonic_s() - started_s) * 1000)
-        fields = {"path": str(self._plan.folder), "duration_ms": duration_ms}
-        if self._problem:
-            self._log.warning("cluster not saved", error=self._problem, **fields)
+        fields = {"path": str(self._config.folder), "duration_ms": duration_ms}
+        if self._last_error:
+            self._log.warning("cluster not saved", error=self._last_error, **fields)
         else:
             self._log.info("cluster saved", **fields)
 
-    async def _report_problem(self) -> None:
+    async def _store_last_error(self) -> None:
         """Write the last backup error, or its absence, to this scheduler's record."""
         await update_scheduler_record(
             self._store,
             self._mirror,
             self._scheduler_id,
-            lambda entry: dataclasses.replace(entry, backup_problem=self._problem),
+            lambda entry: dataclasses.replace(entry, backup_problem=self._last_error),
         )
 
 
-def _read_timestamps(plan: BackupConfig) -> tuple[list[float], float]:
+def _read_backup_and_key_mtimes(config: BackupConfig) -> tuple[list[float], float]:
     """Return the modification times of the existing backups, and that of the key file."""
     try:
-        made = [path.stat().st_mtime for path in plan.folder.glob("dray-*Z.backup")]
-        return made, plan.key.stat().st_mtime
+        made = [path.stat().st_mtime for path in config.folder.glob("dray-*Z.backup")]
+        return made, config.key.stat().st_mtime
     except OSError:  # the backup itself will say what is wrong
         return [], 0.0
 

@@ -56,7 +56,7 @@ __all__ = ["Certificates", "IssuerDependencies"]
 
 EXPIRED_RETENTION_S: Final = 86_400.0  # a wrong clock can make a certificate look expired
 POLL_INTERVAL_S: Final = 0.5
-CONCURRENT_ORDERS_MAX: Final = 8  # orders
+CONCURRENT_ORDERS_MAX: Final = 8
 ALL_PROXIES_TIMEOUT_S: Final = 20.0  # wait for all proxies, once one responds
 FIRST_PROXY_TIMEOUT_S: Final = 120.0  # wait for the first proxy, which may be pulling its image
 PROXY_POLL_INTERVAL_S: Final = 0.25
@@ -94,9 +94,9 @@ class IssuerDependencies:
 class Certificates:
     """Issues and renews ingress certificates during one leader term."""
 
-    def __init__(self, around: IssuerDependencies) -> None:
-        """Begin with those that are stored."""
-        self._deps = around
+    def __init__(self, dependencies: IssuerDependencies) -> None:
+        """Store the dependencies; `run` does the work."""
+        self._deps = dependencies
         self._hosts_in_progress: set[str] = set()
         self._account_lock = asyncio.Lock()
         self._expired_since_s: dict[str, float] = {}  # monotonic
@@ -109,8 +109,10 @@ class Certificates:
                     snapshot = self._deps.mirror.snapshot
                     for request in self._due_certificates(snapshot):
                         self._hosts_in_progress.add(request.host)
-                        group.create_task(self._renew(request), name=f"certificate {request.host}")
-                    await self._delete_expired(snapshot)
+                        group.create_task(
+                            self._renew_certificate(request), name=f"certificate {request.host}"
+                        )
+                    await self._delete_expired_certificates(snapshot)
                 except DrayError:  # the store is unavailable, or the mirror is resyncing
                     pass
                 await sleep_in_step(self._deps.clock, POLL_INTERVAL_S)
@@ -128,7 +130,7 @@ class Certificates:
             : CONCURRENT_ORDERS_MAX - len(self._hosts_in_progress)
         ]
 
-    async def _renew(self, request: RequiredCertificate) -> None:
+    async def _renew_certificate(self, request: RequiredCertificate) -> None:
         """Obtain one certificate, and store it or the error."""
         deps = self._deps
         outcome: IngressKey | DrayError
@@ -142,12 +144,12 @@ class Certificates:
             except DrayError as error:
                 outcome = error
             # Retry the write instead of ordering again: CAs rate-limit issuance.
-            while not await self._store_outcome(request, outcome):
+            while not await self._store_certificate_or_error(request, outcome):
                 await deps.clock.sleep(STORE_RETRY_INTERVAL_S)
         finally:
             self._hosts_in_progress.discard(request.host)
 
-    async def _store_outcome(
+    async def _store_certificate_or_error(
         self, request: RequiredCertificate, outcome: IngressKey | DrayError
     ) -> bool:
         """Store the outcome of an attempt; return whether the write succeeded."""
@@ -155,20 +157,20 @@ class Certificates:
         try:
             old = deps.mirror.snapshot.ingress_keys.get(request.host, IngressKey(request.host))
             if isinstance(outcome, DrayError):
-                record = _with_failure(old, request, outcome, now_unix_s)
+                record = _with_failed_attempt(old, request, outcome, now_unix_s)
             else:
                 record = deps.sealer.seal_key(outcome)
                 if due_unix_s(record, request) <= now_unix_s:  # it would be ordered again and again
                     late = FailedPrecondition(
                         "the new certificate has expired already, by the managers' clock"
                     )
-                    record = _with_failure(
+                    record = _with_failed_attempt(
                         dataclasses.replace(record, failures=old.failures),
                         request,
                         late,
                         now_unix_s,
                     )
-            await self._write(Put(ingress_key(request.host), encode(record)))
+            await self._commit_as_leader(Put(ingress_key(request.host), encode(record)))
             if record.problem and record.problem != old.problem:
                 deps.log.warning("no certificate", host=request.host, error=record.problem)
         except DrayError as error:
@@ -189,7 +191,7 @@ class Certificates:
         if request.project:
             raise FailedPrecondition("the secret with the certificate does not exist")
         if request.issuer == LOCAL_ISSUER:
-            authority = await self._local_ca()
+            authority = await self._get_or_create_local_ca()
             return issue_local_certificate(authority, request.host, deps.clock.unix_s())
         acme = acme_settings(deps.mirror.snapshot)
         if acme is None:
@@ -197,31 +199,33 @@ class Certificates:
         await asyncio.to_thread(_import_acme_client)
         from dray.scheduler.ingress.orders import order_certificate
 
-        key, account = await self._acme_account(acme)
+        key, account = await self._get_or_register_acme_account(acme)
         if request.host[0] != "*":
             await self._wait_for_proxies(request.host, thumbprint(key))
         return await order_certificate(acme, key, account, request.host, deps.clock, deps.records)
 
-    async def _local_ca(self) -> Authority:
+    async def _get_or_create_local_ca(self) -> Authority:
         """Return the local CA for non-public names, creating it on first use."""
         deps = self._deps
         async with self._account_lock:
-            known = deps.mirror.snapshot.ingress_keys.get(IngressKey.AUTHORITY)
+            stored = deps.mirror.snapshot.ingress_keys.get(IngressKey.AUTHORITY)
             now_unix_s = deps.clock.unix_s()
-            if known is None:
-                made = Authority.new(now_unix_s)
+            if stored is None:
+                authority = Authority.new(now_unix_s)
             else:
-                old = Authority.from_pem(known.public, deps.sealer.open_key(known).private_key)
-                if known.begins_unix_s <= now_unix_s <= known.ends_unix_s:
+                old = Authority.from_pem(stored.public, deps.sealer.open_key(stored).private_key)
+                if stored.begins_unix_s <= now_unix_s <= stored.ends_unix_s:
                     return old
-                made = old.extended(now_unix_s)  # the same key: clients keep trusting it
-            pair = (made.pem, key_pem(made.key))
-            await self._save_key(
-                IngressKey(IngressKey.AUTHORITY, *pair, 0, LOCAL_ISSUER, *validity_period(made.pem))
+                authority = old.extended(now_unix_s)  # the same key: clients keep trusting it
+            pair = (authority.pem, key_pem(authority.key))
+            await self._encrypt_and_store_key(
+                IngressKey(
+                    IngressKey.AUTHORITY, *pair, 0, LOCAL_ISSUER, *validity_period(authority.pem)
+                )
             )
-            return made
+            return authority
 
-    async def _acme_account(self, acme: Acme) -> tuple[PrivateKey, str]:
+    async def _get_or_register_acme_account(self, acme: Acme) -> tuple[PrivateKey, str]:
         """Return the key and URL of the ACME account, registering it if needed.
 
         The key is stored first, so that the CA finds the same account again after any failure.
@@ -230,17 +234,17 @@ class Certificates:
 
         deps, issuer = self._deps, acme_issuer(acme)
         async with self._account_lock:
-            known = deps.mirror.snapshot.ingress_keys.get(IngressKey.ACCOUNT)
-            if known is not None and known.issuer == issuer:
-                opened = deps.sealer.open_key(known)
+            stored = deps.mirror.snapshot.ingress_keys.get(IngressKey.ACCOUNT)
+            if stored is not None and stored.issuer == issuer:
+                opened = deps.sealer.open_key(stored)
             else:
                 opened = IngressKey(IngressKey.ACCOUNT, b"", key_pem(new_key()), issuer=issuer)
-                await self._save_key(opened)
+                await self._encrypt_and_store_key(opened)
             key = private_key(opened.private_key)
             if not opened.public:
                 account = await register_account(acme, key)
                 opened = dataclasses.replace(opened, public=account.encode())
-                await self._save_key(opened)
+                await self._encrypt_and_store_key(opened)
             return key, opened.public.decode()
 
     async def _wait_for_proxies(self, host: str, key_thumbprint: str) -> None:
@@ -255,24 +259,24 @@ class Certificates:
         began_at_s = clock.monotonic_s()
         while True:
             proxies = self._deps.proxies()
-            silent = await find_unready_proxies(proxies, host, key_thumbprint)
+            unready = await find_unready_proxies(proxies, host, key_thumbprint)
             waited_s = clock.monotonic_s() - began_at_s
             if not proxies and waited_s >= ALL_PROXIES_TIMEOUT_S:
                 raise Unavailable(
                     "no machine runs a proxy", hint="see `dray explain dray-ingress/caddy`"
                 )
             timeout_s = (
-                ALL_PROXIES_TIMEOUT_S if len(silent) < len(proxies) else FIRST_PROXY_TIMEOUT_S
+                ALL_PROXIES_TIMEOUT_S if len(unready) < len(proxies) else FIRST_PROXY_TIMEOUT_S
             )
-            if (proxies and not silent) or waited_s >= timeout_s:
+            if (proxies and not unready) or waited_s >= timeout_s:
                 return
             await clock.sleep(PROXY_POLL_INTERVAL_S)
 
-    async def _save_key(self, record: IngressKey) -> None:
+    async def _encrypt_and_store_key(self, record: IngressKey) -> None:
         sealed = self._deps.sealer.seal_key(record)
-        await self._write(Put(ingress_key(record.name), encode(sealed)))
+        await self._commit_as_leader(Put(ingress_key(record.name), encode(sealed)))
 
-    async def _delete_expired(self, snapshot: Snapshot) -> None:
+    async def _delete_expired_certificates(self, snapshot: Snapshot) -> None:
         """Delete expired certificates that no route needs; valid ones may be needed again.
 
         A failure record is kept until its backoff ends, even if the route is removed and re-added.
@@ -285,9 +289,9 @@ class Certificates:
             if name[0] != "@" and name not in needed and kept_until_s < now_unix_s:
                 since_s = self._expired_since_s[name] = before.get(name, now_s)
                 if not key.public or now_s - since_s >= EXPIRED_RETENTION_S:
-                    await self._write(Delete(ingress_key(name)))
+                    await self._commit_as_leader(Delete(ingress_key(name)))
 
-    async def _write(self, operation: Operation) -> None:
+    async def _commit_as_leader(self, operation: Operation) -> None:
         """Write while this scheduler leads, and wait until the mirror shows it.
 
         Raises:
@@ -305,7 +309,7 @@ def _import_acme_client() -> None:
     import dray.scheduler.ingress.orders  # noqa: F401
 
 
-def _with_failure(
+def _with_failed_attempt(
     old: IngressKey, request: RequiredCertificate, error: DrayError, now_unix_s: float
 ) -> IngressKey:
     """Return the record after a failed attempt: the previous certificate, and the error."""

@@ -54,7 +54,7 @@ async def push_proxy_configs(
         clock: Times the polls.
         log: Logs keys that cannot be decrypted.
     """
-    seen: Snapshot | None = None
+    last_snapshot: Snapshot | None = None
     config, last_error = _EMPTY_CONFIG, ""
     last_version: tuple[int, int] | None = None
     last_tasks: TaskIndex | None = None
@@ -72,10 +72,10 @@ async def push_proxy_configs(
             if (
                 nodes
                 and has_project
-                and (seen is None or not _has_same_ingress_inputs(seen, snapshot))
+                and (last_snapshot is None or not _has_same_ingress_inputs(last_snapshot, snapshot))
             ):
                 config = _build_config(snapshot, sealer, log)
-                seen = snapshot
+                last_snapshot = snapshot
             for node_id in streams.connected():
                 streams.tell_proxy(node_id, config if node_id in nodes else _EMPTY_CONFIG)
             last_version, last_tasks = version, assigned

@@ -50,10 +50,10 @@ async def register_account(acme: Acme, key: PrivateKey) -> str:
     """Return the URL of the ACME account for a key, creating the account if needed.
 
     Raises:
-        FailedPrecondition: The server refuses, or does not answer; the message has its words.
+        FailedPrecondition: The server refused or did not respond; the message quotes its error.
     """
 
-    def make(client: ClientV2) -> str:
+    def register(client: ClientV2) -> str:
         registration = messages.NewRegistration.from_data(
             email=acme.email or None, terms_of_service_agreed=True
         )
@@ -62,8 +62,8 @@ async def register_account(acme: Acme, key: PrivateKey) -> str:
         except errors.ConflictError as error:
             return str(error.location)
 
-    with _client(acme, key) as call:
-        account: str = await call(make)
+    with _open_acme_client(acme, key) as call:
+        account: str = await call(register)
     return account
 
 
@@ -73,55 +73,57 @@ async def order_certificate(
     """Return a new certificate for a host name, and its key.
 
     Args:
-        acme: The server.
-        key: The account's.
-        account: Its address.
-        host: The name; the proxies answer for it.
-        clock: Its pauses.
+        acme: The ACME server.
+        key: The account's key.
+        account: The account's URL.
+        host: The host name; the proxies serve its challenge.
+        clock: Times the polls.
         records: Sets the DNS record for a wildcard name.
 
     Raises:
-        FailedPrecondition: The server refuses, or does not answer; the message has its words.
-        DeadlineExceeded: It was not done in time.
+        FailedPrecondition: The server refused or did not respond; the message quotes its error.
+        DeadlineExceeded: The order timed out.
     """
     certificate_key = new_key()
-    with _client(acme, key, account) as call:
-        placed = await call(
+    with _open_acme_client(acme, key, account) as call:
+        order = await call(
             lambda client: client.new_order(certificate_request(certificate_key, host))
         )
-        for authorization in placed.authorizations:
+        for authorization in order.authorizations:
             if host[0] == "*":
                 await _solve_dns_challenge(call, authorization, JWKEC(key=key), clock, records)
             else:
                 await _solve_challenge(
                     call, authorization, challenges.HTTP01, JWKEC(key=key), clock
                 )
-        with contextlib.suppress(_NotReady):
-            placed = await call(lambda client: _begin_finalization(client, placed))
+        with contextlib.suppress(_OrderNotReady):
+            order = await call(lambda client: _begin_finalization(client, order))
         deadline_s = clock.monotonic_s() + ORDER_TIMEOUT_S
         while clock.monotonic_s() < deadline_s:
             # This deadline makes the library poll once, after a second. It takes naive local time.
-            soon = datetime.datetime.fromtimestamp(clock.unix_s() + POLL_INTERVAL_S / 2)
-            done = await call(partial(_poll_finalization, placed, soon))
+            deadline = datetime.datetime.fromtimestamp(clock.unix_s() + POLL_INTERVAL_S / 2)
+            done = await call(partial(_poll_finalization, order, deadline))
             if done is not None:
                 return done.fullchain_pem.encode(), key_pem(certificate_key)
-    raise _timeout_error(f"the certificate was not issued within {ORDER_TIMEOUT_S:g} s")
+    raise _non_retryable_timeout_error(
+        f"the certificate was not issued within {ORDER_TIMEOUT_S:g} s"
+    )
 
 
-class _NotReady(Exception):
+class _OrderNotReady(Exception):
     """The server does not consider the order ready yet; the caller polls again."""
 
 
-_Call = Callable[[Callable[[ClientV2], Any]], Any]
+_AcmeCaller = Callable[[Callable[[ClientV2], Any]], Any]
 
 
 async def _solve_dns_challenge(
-    call: _Call, authorization: Any, key: JWK, clock: Clock, records: DnsRecords
+    call: _AcmeCaller, authorization: Any, key: JWK, clock: Clock, records: DnsRecords
 ) -> None:
     """Complete a DNS-01 challenge, keeping the TXT record in place meanwhile.
 
     Raises:
-        FailedPrecondition: It is not, or the server has no such check.
+        FailedPrecondition: Validation failed, or the server does not offer this challenge.
     """
     if authorization.body.status == messages.STATUS_VALID:
         return
@@ -135,7 +137,7 @@ def _find_challenge(authorization: Any, kind: type[challenges.Challenge]) -> Any
     """Return the challenge of a kind.
 
     Raises:
-        FailedPrecondition: The server has no such check.
+        FailedPrecondition: The server does not offer this challenge.
     """
     matching = [
         challenge
@@ -148,7 +150,7 @@ def _find_challenge(authorization: Any, kind: type[challenges.Challenge]) -> Any
 
 
 async def _solve_challenge(
-    call: _Call, authorization: Any, kind: type[challenges.Challenge], key: JWK, clock: Clock
+    call: _AcmeCaller, authorization: Any, kind: type[challenges.Challenge], key: JWK, clock: Clock
 ) -> None:
     """Complete a challenge of one kind, and wait for the server to validate it.
 
@@ -159,8 +161,8 @@ async def _solve_challenge(
         return
     chosen = _find_challenge(authorization, kind)
     if chosen.status == messages.STATUS_PENDING:
-        answer = chosen.response(key)
-        await call(lambda client: client.answer_challenge(chosen, answer))
+        response = chosen.response(key)
+        await call(lambda client: client.answer_challenge(chosen, response))
     deadline_s = clock.monotonic_s() + ORDER_TIMEOUT_S
     while clock.monotonic_s() < deadline_s:
         authorization, _ = await call(partial(_poll_authorization, authorization))
@@ -175,10 +177,12 @@ async def _solve_challenge(
                 _describe_error(reason) if reason else "the authority could not verify the name"
             )
         await clock.sleep(POLL_INTERVAL_S)
-    raise _timeout_error(f"the authority has not verified the name within {ORDER_TIMEOUT_S:g} s")
+    raise _non_retryable_timeout_error(
+        f"the authority has not verified the name within {ORDER_TIMEOUT_S:g} s"
+    )
 
 
-def _timeout_error(message: str) -> DeadlineExceeded:
+def _non_retryable_timeout_error(message: str) -> DeadlineExceeded:
     """Return a timeout error that counts as a failed order, since CAs rate-limit those."""
     return DeadlineExceeded(message, retryable=False)
 
@@ -187,34 +191,34 @@ def _poll_authorization(authorization: Any, client: ClientV2) -> Any:
     return client.poll(authorization)
 
 
-def _begin_finalization(client: ClientV2, placed: messages.OrderResource) -> messages.OrderResource:
+def _begin_finalization(client: ClientV2, order: messages.OrderResource) -> messages.OrderResource:
     try:
-        return client.begin_finalization(placed)
+        return client.begin_finalization(order)
     except messages.Error as error:
         if error.code == "orderNotReady":
-            raise _NotReady from error
+            raise _OrderNotReady from error
         raise
 
 
 def _poll_finalization(
-    placed: messages.OrderResource, soon: datetime.datetime, client: ClientV2
+    order: messages.OrderResource, deadline: datetime.datetime, client: ClientV2
 ) -> messages.OrderResource | None:
     """Return an order with its certificate; None: it is not issued yet."""
     try:
-        return client.poll_finalization(placed, soon)
+        return client.poll_finalization(order, deadline)
     except errors.TimeoutError:
         return None
 
 
 @contextlib.contextmanager
-def _client(acme: Acme, key: PrivateKey, account: str = "") -> Iterator[_Call]:
+def _open_acme_client(acme: Acme, key: PrivateKey, account: str = "") -> Iterator[_AcmeCaller]:
     """Yield a function that runs ACME calls in a thread, one at a time."""
     network = ClientNetwork(
         JWKEC(key=key), alg=ES256, user_agent=f"dray/{__version__}", timeout=CALL_TIMEOUT_S
     )
     clients: list[ClientV2] = []
 
-    def carry_out(question: Callable[[ClientV2], _T]) -> _T:
+    def call_blocking(operation: Callable[[ClientV2], _T]) -> _T:
         if not clients:
             if acme.authority:
                 network.session.mount("https://", _CustomCaAdapter(acme.authority))
@@ -223,11 +227,11 @@ def _client(acme: Acme, key: PrivateKey, account: str = "") -> Iterator[_Call]:
                 network.account = messages.RegistrationResource(
                     uri=account, body=messages.Registration()
                 )
-        return question(clients[0])
+        return operation(clients[0])
 
-    async def call(question: Callable[[ClientV2], _T]) -> _T:
+    async def call(operation: Callable[[ClientV2], _T]) -> _T:
         try:
-            return await asyncio.to_thread(carry_out, question)
+            return await asyncio.to_thread(call_blocking, operation)
         except _ACME_ERRORS as error:
             raise FailedPrecondition(f"{acme.url}: {_describe_error(error)}") from error
 
@@ -241,12 +245,12 @@ class _CustomCaAdapter(HTTPAdapter):
     """An HTTPS adapter that trusts a given CA certificate (PEM)."""
 
     def __init__(self, authority: str) -> None:
-        self._authority = authority
+        self._ca_pem = authority
         super().__init__()
 
     def init_poolmanager(self, *args: Any, **options: Any) -> None:
         """Make the connections' pool; called by `HTTPAdapter`."""
-        context = ssl.create_default_context(cadata=self._authority)
+        context = ssl.create_default_context(cadata=self._ca_pem)
         super().init_poolmanager(*args, **options, ssl_context=context)
 
 

@@ -28,10 +28,10 @@ __all__ = [
     "validity_period",
 ]
 
-_BEGIN: Final = b"-----BEGIN "
-_CURVES: Final = (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
-_RSA_BITS: Final = range(2_048, 8_193)
-_CHAIN_MAX: Final = 10  # certificates; the chains share one message to the proxies
+_PEM_BEGIN_MARKER: Final = b"-----BEGIN "
+_SUPPORTED_CURVES: Final = (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
+_SUPPORTED_RSA_KEY_BITS: Final = range(2_048, 8_193)
+_CHAIN_LENGTH_MAX: Final = 10  # certificates; the chains share one message to the proxies
 # The library's parse errors have no common base class.
 _PARSE_ERRORS: Final = (
     ValueError,
@@ -72,7 +72,7 @@ def certificate_request(key: PrivateKey, host: str) -> bytes:
 
 
 def private_key(pem: bytes) -> PrivateKey:
-    """Return a key that dray has made."""
+    """Load a PEM private key that dray generated."""
     key = serialization.load_pem_private_key(pem, None)
     assert isinstance(key, PrivateKey)
     return key
@@ -103,8 +103,8 @@ def parse_certificate_secret(content: bytes, host: str, now_unix_s: float) -> Ce
     Raises:
         InvalidRequest: One is missing, they do not match each other, or they do not cover the host.
     """
-    parts = [_BEGIN + part for part in content.split(_BEGIN)[1:]]
-    chain = b"".join(part for part in parts if part.startswith(_BEGIN + b"CERTIFICATE-"))
+    parts = [_PEM_BEGIN_MARKER + part for part in content.split(_PEM_BEGIN_MARKER)[1:]]
+    chain = b"".join(part for part in parts if part.startswith(_PEM_BEGIN_MARKER + b"CERTIFICATE-"))
     keys = [part for part in parts if b"PRIVATE KEY-" in part.partition(b"\n")[0]]
     if not chain or len(keys) != 1:
         raise InvalidRequest("the secret must contain a certificate and its key, both as PEM")
@@ -121,29 +121,29 @@ def parse_certificate_secret(content: bytes, host: str, now_unix_s: float) -> Ce
         raise InvalidRequest("the secret has a key or certificate of a kind that browsers refuse")
     if not is_its_key:
         raise InvalidRequest("the key in the secret does not match the certificate")
-    if len(intermediates) >= _CHAIN_MAX:
-        raise InvalidRequest(f"the secret has more than {_CHAIN_MAX} certificates")
-    known = {name.lower() for name in names.get_values_for_type(x509.DNSName)}
-    if host not in known and f"*.{host.partition('.')[2]}" not in known:
-        raise InvalidRequest(f"the certificate in the secret is for {', '.join(sorted(known))}")
+    if len(intermediates) >= _CHAIN_LENGTH_MAX:
+        raise InvalidRequest(f"the secret has more than {_CHAIN_LENGTH_MAX} certificates")
+    dns_names = {name.lower() for name in names.get_values_for_type(x509.DNSName)}
+    if host not in dns_names and f"*.{host.partition('.')[2]}" not in dns_names:
+        raise InvalidRequest(f"the certificate in the secret is for {', '.join(sorted(dns_names))}")
     if leaf.not_valid_after_utc <= datetime.datetime.fromtimestamp(now_unix_s, datetime.UTC):
         raise InvalidRequest(f"the secret's certificate expired on {leaf.not_valid_after_utc:%F}")
     pem = serialization.Encoding.PEM
-    written = key.private_bytes(
+    key_bytes = key.private_bytes(
         pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     return b"".join(
         certificate.public_bytes(pem) for certificate in (leaf, *intermediates)
-    ), written
+    ), key_bytes
 
 
 def _is_supported_key(key: object) -> bool:
     """Return whether browsers and proxies take a key of this kind."""
     match key:
         case ec.EllipticCurvePrivateKey():
-            return isinstance(key.curve, _CURVES)
+            return isinstance(key.curve, _SUPPORTED_CURVES)
         case rsa.RSAPrivateKey():
-            return key.key_size in _RSA_BITS
+            return key.key_size in _SUPPORTED_RSA_KEY_BITS
         case _:
             return isinstance(key, ed25519.Ed25519PrivateKey)
 

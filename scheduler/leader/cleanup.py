@@ -33,13 +33,15 @@ class GarbageTracker:
 
     def __init__(self) -> None:
         """Start with no previous snapshot."""
-        self._unused_since: dict[str, tuple[StoreRevision, float]] = {}
-        self._pending: frozenset[str] = frozenset()
+        self._unused_since_by_key: dict[str, tuple[StoreRevision, float]] = {}
+        self._pending_change_ids: frozenset[str] = frozenset()
 
     def unfinished(self, snapshot: Snapshot) -> list[str]:
         """Return the projects whose change was already unfinished in the previous snapshot."""
-        before = self._pending
-        self._pending = frozenset(change.change_id for change in snapshot.pending.values())
+        before = self._pending_change_ids
+        self._pending_change_ids = frozenset(
+            change.change_id for change in snapshot.pending.values()
+        )
         return [name for name, change in snapshot.pending.items() if change.change_id in before]
 
     def due(self, snapshot: Snapshot, now_s: float) -> list[tuple[str, StoreRevision]]:
@@ -49,14 +51,14 @@ class GarbageTracker:
             snapshot: What is stored.
             now_s: Monotonic time.
         """
-        before, self._unused_since = self._unused_since, {}
+        before, self._unused_since_by_key = self._unused_since_by_key, {}
         deletable = []
         for key, is_obsolete in _unused_keys(snapshot):
             revision = snapshot.mod_revisions[key]
             since = before.get(key, (revision, now_s))
             if since[0] != revision:
                 since = (revision, now_s)
-            self._unused_since[key] = since
+            self._unused_since_by_key[key] = since
             if is_obsolete or now_s - since[1] >= UNUSED_RETENTION_S:
                 deletable.append((key, revision))
         return deletable
@@ -90,15 +92,15 @@ def _is_older_than_project(snapshot: Snapshot, key: str) -> bool:
 
 async def clean_up(store: Store, mirror: Mirror, *, clock: Clock, log: Logger) -> None:
     """Clean up every `CLEANUP_INTERVAL_S` until cancelled."""
-    leftovers = GarbageTracker()
+    tracker = GarbageTracker()
     while True:
         await clock.sleep(CLEANUP_INTERVAL_S)
         try:
             snapshot = mirror.snapshot
-            for project in leftovers.unfinished(snapshot):
+            for project in tracker.unfinished(snapshot):
                 await finish_staged_change(store, project)
                 log.info("change finished", project=project, reason="its writer left it unfinished")
-            due = leftovers.due(snapshot, clock.monotonic_s())
+            due = tracker.due(snapshot, clock.monotonic_s())
             for start in range(0, len(due), PART_KEYS_MAX):
                 batch = due[start : start + PART_KEYS_MAX]
                 compares = tuple(

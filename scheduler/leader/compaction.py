@@ -41,9 +41,9 @@ class CompactionSchedule:
 
     def __init__(self) -> None:
         """Start with no samples."""
-        self._samples: deque[tuple[float, StoreRevision]] = deque()
+        self._revision_samples: deque[tuple[float, StoreRevision]] = deque()
         self._compacted_at_s: float | None = None
-        self._size_bytes = 0
+        self._size_at_compaction_bytes = 0
 
     def due(self, revision: StoreRevision, size_bytes: int, now_s: float) -> StoreRevision | None:
         """Return the revision to compact up to now, or None.
@@ -53,20 +53,20 @@ class CompactionSchedule:
             size_bytes: Size of the largest server's database.
             now_s: Monotonic time.
         """
-        if self._samples and revision < self._samples[-1][1]:
-            self._samples.clear()  # an older store, restored from a backup
-        self._samples.append((now_s, revision))
+        if self._revision_samples and revision < self._revision_samples[-1][1]:
+            self._revision_samples.clear()  # an older store, restored from a backup
+        self._revision_samples.append((now_s, revision))
         if self._compacted_at_s is None:
-            self._compacted_at_s, self._size_bytes = now_s, size_bytes
-        has_grown = size_bytes - self._size_bytes >= GROWTH_BYTES
+            self._compacted_at_s, self._size_at_compaction_bytes = now_s, size_bytes
+        has_grown = size_bytes - self._size_at_compaction_bytes >= GROWTH_BYTES
         if not has_grown and now_s - self._compacted_at_s < COMPACTION_INTERVAL_S:
             return None
         keep_s = HISTORY_RETENTION_MIN_S if has_grown else HISTORY_RETENTION_S
         target: StoreRevision | None = None
-        while self._samples and now_s - self._samples[0][0] >= keep_s:
-            target = self._samples.popleft()[1]
+        while self._revision_samples and now_s - self._revision_samples[0][0] >= keep_s:
+            target = self._revision_samples.popleft()[1]
         if target is not None:
-            self._compacted_at_s, self._size_bytes = now_s, size_bytes
+            self._compacted_at_s, self._size_at_compaction_bytes = now_s, size_bytes
         return target
 
 

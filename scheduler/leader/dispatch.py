@@ -43,7 +43,7 @@ class Dispatcher:
         """Start without a snapshot."""
         self._streams = streams
         self._clock = clock
-        self._last: Snapshot | None = None
+        self._last_snapshot: Snapshot | None = None
 
     async def catch_up(self, snapshot: Snapshot) -> int:
         """Send every node what it has not been sent yet; return the number of nodes.
@@ -52,11 +52,11 @@ class Dispatcher:
             snapshot: What is stored.
         """
         due = _nodes_with_newer_assignment(snapshot, self._streams.pushes)
-        if self._last is not None:
-            changed = _changed_projects(self._last, snapshot)
-            due |= _nodes_of_projects(snapshot, self._streams.pushes, changed)
-        await self._push_all(snapshot, sorted(due))
-        self._last = snapshot
+        if self._last_snapshot is not None:
+            changed = _changed_projects(self._last_snapshot, snapshot)
+            due |= _nodes_running_changed_projects(snapshot, self._streams.pushes, changed)
+        await self._push_to_nodes(snapshot, sorted(due))
+        self._last_snapshot = snapshot
         return len(due)
 
     async def committed(
@@ -77,12 +77,12 @@ class Dispatcher:
         fresh = {assignment.node_id: assignment for assignment in assignments}
         volume_pins = {**snapshot.volume_pins, **pins} if pins else snapshot.volume_pins
         newest = {**snapshot.rollouts, **rollouts} if rollouts else snapshot.rollouts
-        await self._push_all(
+        await self._push_to_nodes(
             replace(snapshot, assignments=fresh, volume_pins=volume_pins, rollouts=newest),
             list(fresh),
         )
 
-    async def _push_all(self, snapshot: Snapshot, node_ids: Iterable[NodeId]) -> None:
+    async def _push_to_nodes(self, snapshot: Snapshot, node_ids: Iterable[NodeId]) -> None:
         yield_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
         for node_id in node_ids:
             push = build_assignment_push(snapshot, node_id)
@@ -116,7 +116,7 @@ def _nodes_with_newer_assignment(
     }
 
 
-def _nodes_of_projects(
+def _nodes_running_changed_projects(
     snapshot: Snapshot, pushes: Mapping[NodeId, AssignmentPush], changed: set[str]
 ) -> set[NodeId]:
     """Return the nodes that have the stored assignment, with tasks of projects that changed."""
@@ -132,7 +132,7 @@ def _nodes_of_projects(
     }
 
 
-def _canary_share(snapshot: Snapshot, key: ServiceKey) -> int | None:
+def _canary_traffic_share(snapshot: Snapshot, key: ServiceKey) -> int | None:
     rollout = snapshot.rollouts.get(key)
     return rollout.canary.share if rollout is not None and rollout.canary is not None else None
 
@@ -144,6 +144,6 @@ def _changed_projects(before: Snapshot, after: Snapshot) -> set[str]:
     changed |= {
         key.project
         for key in differing_keys(before.rollouts, after.rollouts)
-        if _canary_share(before, key) != _canary_share(after, key)
+        if _canary_traffic_share(before, key) != _canary_traffic_share(after, key)
     }
     return changed | {key.project for key in differing_keys(before.volume_pins, after.volume_pins)}

@@ -30,12 +30,12 @@ MEASURE_INTERVAL_S: Final = 15.0
 MEASURE_TIMEOUT_S: Final = 5.0
 _OUTPUT_BYTES_MAX: Final = 65_536  # far more than one number needs
 _CONCURRENCY_MAX: Final = 32
-_TIMEOUT_WRAPPER: Final = (  # otherwise hung commands would pile up in the container
+_TIMEOUT_WRAPPER_SCRIPT: Final = (  # otherwise hung commands would pile up in the container
     f"timeout {MEASURE_TIMEOUT_S:g} true 2>/dev/null && "
     f'exec timeout {MEASURE_TIMEOUT_S:g} /bin/sh -c "$0"; '
     'exec /bin/sh -c "$0"'
 )
-_Measure: TypeAlias = Callable[[], Awaitable[MetricValue]]
+_MeasureFunction: TypeAlias = Callable[[], Awaitable[MetricValue]]
 
 
 @dataclass(slots=True)
@@ -59,7 +59,7 @@ class ExternalMetrics:
             hosts: Prometheus hosts that a service may name, besides the services of its project.
         """
         self._relays = relays
-        self._hosts = hosts
+        self._allowed_prometheus_hosts = hosts
         self._clock = clock
         self._measurements: dict[tuple[ServiceKey, object], _Measurement] = {}
         self._semaphore = asyncio.Semaphore(_CONCURRENCY_MAX)
@@ -74,36 +74,42 @@ class ExternalMetrics:
     def answers(
         self,
         key: ServiceKey,
-        bounds: Autoscale,
+        autoscale: Autoscale,
         serving: AssignedTask | None,
-        neighbour: ServingTaskLookup,
+        find_serving_task: ServingTaskLookup,
         group: asyncio.TaskGroup,
     ) -> dict[str, MetricValue]:
         """Return the latest results by target, and start the measurements that are due.
 
         Args:
             key: The service.
-            bounds: Its autoscaling settings.
+            autoscale: Its autoscaling settings.
             serving: One of its serving tasks, or None.
-            neighbour: Finds services of its project.
+            find_serving_task: Finds services of its project.
             group: Runs the measurements.
         """
         results = {}
-        if bounds.prometheus is not None:
+        if autoscale.prometheus is not None:
             measure = partial(
-                query_prometheus, bounds.prometheus, self._hosts, neighbour, self._relays
+                query_prometheus,
+                autoscale.prometheus,
+                self._allowed_prometheus_hosts,
+                find_serving_task,
+                self._relays,
             )
-            results["prometheus"] = self._latest_result(key, bounds.prometheus, measure, group)
-        if bounds.queue is not None:
-            measure = partial(self._measure_queue, bounds.queue, serving)
-            results["queue"] = self._latest_result(key, bounds.queue, measure, group)
+            results["prometheus"] = self._get_value_and_refresh(
+                key, autoscale.prometheus, measure, group
+            )
+        if autoscale.queue is not None:
+            measure = partial(self._measure_queue_length, autoscale.queue, serving)
+            results["queue"] = self._get_value_and_refresh(key, autoscale.queue, measure, group)
         return results
 
-    def _latest_result(
+    def _get_value_and_refresh(
         self,
         key: ServiceKey,
         target: object,
-        measure: _Measure,
+        measure: _MeasureFunction,
         group: asyncio.TaskGroup,
     ) -> MetricValue:
         measurement, now_s = self._measurements.get((key, target)), self._clock.monotonic_s()
@@ -116,10 +122,12 @@ class ExternalMetrics:
                 else measurement.answer
             )
             measurement = self._measurements[key, target] = _Measurement(now_s, last)
-            group.create_task(self._ask(measurement, measure), name=f"measure of {key.service}")
+            group.create_task(
+                self._run_measurement(measurement, measure), name=f"measure of {key.service}"
+            )
         return measurement.answer
 
-    async def _ask(self, measurement: _Measurement, measure: _Measure) -> None:
+    async def _run_measurement(self, measurement: _Measurement, measure: _MeasureFunction) -> None:
         async with self._semaphore:
             try:
                 async with asyncio.timeout(MEASURE_TIMEOUT_S):
@@ -135,7 +143,7 @@ class ExternalMetrics:
             finally:
                 measurement.is_open = False
 
-    async def _measure_queue(
+    async def _measure_queue_length(
         self, target: QueueTarget, serving: AssignedTask | None
     ) -> MetricValue:
         """Run a command in a container, and read the number that it prints."""
@@ -143,7 +151,7 @@ class ExternalMetrics:
             return MetricValue(problem="no replica is ready")
         start = ExecStart(
             TaskTarget(serving.task.task_id),
-            command=("/bin/sh", "-c", _TIMEOUT_WRAPPER, target.command),
+            command=("/bin/sh", "-c", _TIMEOUT_WRAPPER_SCRIPT, target.command),
         )
         output, exit_code = b"", None
         async with self._relays.open(serving.node_id, OpenRelay(exec=start)) as relay:

@@ -32,16 +32,16 @@ class SchedulerLeadership:
         self._mirror = mirror
         self._scheduler_id = scheduler_id
         self._streams: NodeStreams | None = None
-        self._memory: LeaderState | None = None
+        self._leader_state: LeaderState | None = None
         self._last_round: RoundStatus | None = None
-        self._pending: Mapping[SlotKey, str] = {}
-        self._notes: Mapping[str, str] = {}
-        self._planned: StoreRevision | None = None
-        self._problems: tuple[str, ...] = ()
+        self._pending_reasons: Mapping[SlotKey, str] = {}
+        self._notes_by_subject: Mapping[str, str] = {}
+        self._planned_revision: StoreRevision | None = None
+        self._planning_problems: tuple[str, ...] = ()
         self._tasks: TaskIndex | None = None
-        self._replaced: Mapping[ServiceKey, tuple[Task, ...]] = {}
-        self._scaling: Mapping[ServiceKey, ServiceScaling] = {}
-        self._changed = asyncio.Event()
+        self._replaced_tasks: Mapping[ServiceKey, tuple[Task, ...]] = {}
+        self._scaling_by_service: Mapping[ServiceKey, ServiceScaling] = {}
+        self._state_changed = asyncio.Event()
 
     def leader(self) -> LeaderInfo | None:
         """Return the leader; None: there is none, as far as this scheduler knows."""
@@ -71,19 +71,19 @@ class SchedulerLeadership:
         """Start a leader term with empty state."""
         self._streams = streams
         self._last_round = None
-        self._pending = {}
-        self._notes = {}
-        self._planned = None
-        self._problems = ()
+        self._pending_reasons = {}
+        self._notes_by_subject = {}
+        self._planned_revision = None
+        self._planning_problems = ()
         self._tasks = None
-        self._replaced = {}
-        self._scaling = {}
+        self._replaced_tasks = {}
+        self._scaling_by_service = {}
         self.refresh()
 
     def end(self) -> None:
         """End the leader term."""
         self._streams = None
-        self._publish(None)
+        self._set_state_and_notify(None)
 
     def refresh(
         self,
@@ -111,29 +111,29 @@ class SchedulerLeadership:
         if self._streams is None:
             return
         self._last_round = last_round or self._last_round
-        self._pending = self._pending if pending is None else pending
-        self._notes = self._notes if notes is None else notes
-        self._planned = self._planned if planned is None else planned
-        self._problems = self._problems if problems is None else problems
+        self._pending_reasons = self._pending_reasons if pending is None else pending
+        self._notes_by_subject = self._notes_by_subject if notes is None else notes
+        self._planned_revision = self._planned_revision if planned is None else planned
+        self._planning_problems = self._planning_problems if problems is None else problems
         self._tasks = self._tasks if tasks is None else tasks
-        self._replaced = self._replaced if replaced is None else replaced
+        self._replaced_tasks = self._replaced_tasks if replaced is None else replaced
         observations = self._streams.observations
-        self._publish(
+        self._set_state_and_notify(
             LeaderState(
                 observations.observed(),
                 usage=observations.usage(),
                 evidence=observations.evidence(),
                 orphans=observations.orphans(),
                 pulls=observations.pulls(),
-                pending_reasons=self._pending,
-                notes=self._notes,
+                pending_reasons=self._pending_reasons,
+                notes=self._notes_by_subject,
                 earlier=observations.earlier(),
                 last_round=self._last_round,
-                planned=self._planned,
-                problems=self._problems,
+                planned=self._planned_revision,
+                problems=self._planning_problems,
                 tasks=self._tasks,
-                replaced=self._replaced,
-                scaling=self._scaling,
+                replaced=self._replaced_tasks,
+                scaling=self._scaling_by_service,
                 unheard=observations.unheard(),
                 traffic=self._streams.traffic(),
             )
@@ -141,40 +141,40 @@ class SchedulerLeadership:
 
     def note_scaling(self, scaling: Mapping[ServiceKey, ServiceScaling]) -> None:
         """Publish the autoscaling state of services."""
-        self._scaling = scaling
+        self._scaling_by_service = scaling
         self.refresh()
 
     def conditions(self) -> dict[NodeCondition, int]:
         """Return the number of nodes in each condition; empty unless this scheduler leads."""
-        if self._memory is None:
+        if self._leader_state is None:
             return {}
-        return Counter(node.condition for node in self._memory.observed.nodes.values())
+        return Counter(node.condition for node in self._leader_state.observed.nodes.values())
 
     def memory(self) -> LeaderState | None:
         """Return the leader's in-memory state; None if this scheduler does not lead."""
-        streams, memory = self._streams, self._memory
+        streams, memory = self._streams, self._leader_state
         if streams and memory and streams.observations.unheard() != memory.unheard:
             self.refresh()  # clients balance load by this, and cannot wait for the next round
-        return self._memory
+        return self._leader_state
 
     async def wait_memory(self, after: LeaderState | None) -> LeaderState | None:
         """Return `memory()` once it is another object than `after`; None: it no longer leads."""
-        while self._memory is after:
-            await self._changed.wait()
-        return self._memory
+        while self._leader_state is after:
+            await self._state_changed.wait()
+        return self._leader_state
 
     async def remove_orphans(self, node_id: NodeId, task_ids: tuple[TaskId, ...]) -> None:
-        """Tell a node to end orphans, which are containers that no assignment explains.
+        """Tell a node to remove orphans: containers that belong to no assignment.
 
         Raises:
             NotLeader: Another scheduler leads.
-            Unavailable: The node has no stream.
+            Unavailable: The node is not connected.
         """
         if self._streams is None:
             raise NotLeader("another scheduler leads")
         await self._streams.remove_orphans(node_id, task_ids)
 
-    def _publish(self, memory: LeaderState | None) -> None:
-        self._memory = memory
-        event, self._changed = self._changed, asyncio.Event()
+    def _set_state_and_notify(self, memory: LeaderState | None) -> None:
+        self._leader_state = memory
+        event, self._state_changed = self._state_changed, asyncio.Event()
         event.set()

@@ -52,10 +52,10 @@ class OnScaleHook:
             log: Logs each call.
         """
         self._argv = shlex.split(command)
-        self._fence = fence
+        self._leader_fence = fence
         self._store = store
         self._mirror = mirror
-        self._memory = memory
+        self._get_leader_state = memory
         self._clock = clock
         self._log = log
         self._recommender = NodeRecommender()
@@ -65,32 +65,36 @@ class OnScaleHook:
         while True:
             await self._clock.sleep(POLL_INTERVAL_S)
             try:
-                await self._check_capacity()
+                await self._run_command_if_recommended()
             except DrayError as error:
                 self._log.warning("cannot check the need for machines", error=str(error))
 
-    async def _check_capacity(self) -> None:
-        memory, now_s = self._memory(), self._clock.monotonic_s()
+    async def _run_command_if_recommended(self) -> None:
+        memory, now_s = self._get_leader_state(), self._clock.monotonic_s()
         if memory is None:
             return
         pending = memory.pending_reasons
-        wish = self._recommender.next(self._mirror.snapshot, memory.observed, pending, now_s)
-        if wish is not None:
-            await self._run_command(wish)
+        recommendation = self._recommender.next(
+            self._mirror.snapshot, memory.observed, pending, now_s
+        )
+        if recommendation is not None:
+            await self._run_command(recommendation)
 
-    async def _run_command(self, wish: NodeRecommendation) -> None:
+    async def _run_command(self, recommendation: NodeRecommendation) -> None:
         """Run the command, and store an event with the recommendation and any error."""
-        payload = json.dumps(dataclasses.asdict(wish)).encode()
+        payload = json.dumps(dataclasses.asdict(recommendation)).encode()
         failure = await run_and_get_error(self._argv, COMMAND_TIMEOUT_S, payload)
-        self._log.info("on_scale was called", wish=wish.wish, error=failure)
-        names = [str(service["service"]) for service in wish.services]
-        names += [str(node["name"]) for node in wish.machines]
-        reason = f"{'waiting' if wish.services else 'idle'}: {', '.join(names[:5])}"
-        message = f"{wish.wish} machines wanted ({reason})"
+        self._log.info("on_scale was called", wish=recommendation.wish, error=failure)
+        names = [str(service["service"]) for service in recommendation.services]
+        names += [str(node["name"]) for node in recommendation.machines]
+        reason = f"{'waiting' if recommendation.services else 'idle'}: {', '.join(names[:5])}"
+        message = f"{recommendation.wish} machines wanted ({reason})"
         level = EventLevel.WARNING if failure else EventLevel.INFO
         message += f"; on_scale failed: {failure}" if failure else ""
-        draft = EventDraft(EventKind.CLUSTER, level, "cluster", message, f"{wish.wish} machines")
+        draft = EventDraft(
+            EventKind.CLUSTER, level, "cluster", message, f"{recommendation.wish} machines"
+        )
         now_unix_s = self._clock.unix_s()
         await commit_with_events(
-            self._store, self._mirror.snapshot, self._fence, now_unix_s, (), (draft,)
+            self._store, self._mirror.snapshot, self._leader_fence, now_unix_s, (), (draft,)
         )

@@ -36,16 +36,16 @@ _RESPONSE_BYTES_MAX: Final = 65_536  # a response with one number has about 100
 
 async def query_prometheus(
     target: PrometheusTarget,
-    allowed: Iterable[str],
-    neighbour: ServingTaskLookup,
+    allowed_hosts: Iterable[str],
+    find_serving_task: ServingTaskLookup,
     relays: RelayBroker,
 ) -> MetricValue:
     """Run an instant query, and return its result.
 
     Args:
         target: The Prometheus URL and the query.
-        allowed: The hosts that the operator allows.
-        neighbour: Finds services of the project.
+        allowed_hosts: The hosts that the operator allows.
+        find_serving_task: Finds services of the project.
         relays: Opens connections into containers.
 
     Raises:
@@ -58,9 +58,9 @@ async def query_prometheus(
     host, is_secure = url.hostname or "", url.scheme == "https"
     port = url.port or (443 if is_secure else 80)
     try:
-        task = neighbour(host)
+        task = find_serving_task(host)
     except KeyError:
-        if not is_host_allowed(host, allowed):
+        if not is_host_allowed(host, allowed_hosts):
             return MetricValue(
                 problem=f"{host!r} is not a service of the project, and the setting "
                 "prometheus_hosts does not name it"

@@ -58,15 +58,15 @@ class Rebalancing:
             rules: The operator's placement rules, or None.
             executor: Runs the planning off the event loop; None: the loop's default executor.
         """
-        self._fence = fence
+        self._leader_fence = fence
         self._store = store
         self._mirror = mirror
-        self._memory = memory
-        self._ids = ids
+        self._get_leader_state = memory
+        self._id_factory = ids
         self._clock = clock
         self._log = log
         self._executor = executor
-        self._fleet = NodeColumns(rules)
+        self._node_columns = NodeColumns(rules)
 
     async def run(self) -> None:
         """Take one step after another until cancelled."""
@@ -75,26 +75,30 @@ class Rebalancing:
             await sleep_in_step(self._clock, pause_s)
             start_s = self._clock.monotonic_s()
             try:
-                await self._step()
+                await self._plan_and_store_moves()
             except DrayError as error:
                 self._log.warning("nodes are not evened out", error=str(error))
             pause_s = max(STEP_INTERVAL_S, PAUSE_FACTOR * (self._clock.monotonic_s() - start_s))
 
-    async def _step(self) -> None:
+    async def _plan_and_store_moves(self) -> None:
         """Plan the next moves and store them. After a write conflict, the next step plans again."""
-        snapshot, memory, now_unix_s = self._mirror.snapshot, self._memory(), self._clock.unix_s()
+        snapshot, memory, now_unix_s = (
+            self._mirror.snapshot,
+            self._get_leader_state(),
+            self._clock.unix_s(),
+        )
         if memory is None or memory.tasks is None:
             return  # nothing was planned yet in this term
         observed, tasks = memory.observed, memory.tasks
-        if not is_due(PlanningContext(snapshot, observed, now_unix_s, self._ids, {})):
+        if not is_due(PlanningContext(snapshot, observed, now_unix_s, self._id_factory, {})):
             return
 
         def decide() -> RebalancingStep:
             current_tasks = tasks.copy()
             current_tasks.update(snapshot)
             return advance_rebalancing(
-                PlanningContext(snapshot, observed, now_unix_s, self._ids, current_tasks),
-                self._fleet,
+                PlanningContext(snapshot, observed, now_unix_s, self._id_factory, current_tasks),
+                self._node_columns,
             )
 
         loop = asyncio.get_running_loop()
@@ -102,5 +106,5 @@ class Rebalancing:
         if result.record != snapshot.moves:
             put = Put(MOVES, encode(result.record))
             await commit_with_events(
-                self._store, snapshot, self._fence, now_unix_s, (put,), result.events
+                self._store, snapshot, self._leader_fence, now_unix_s, (put,), result.events
             )

@@ -43,12 +43,12 @@ async def reencrypt_secrets(
     while True:
         await sleep_in_step(clock, _POLL_INTERVAL_S)
         try:
-            await _step(store, mirror.snapshot, sealer, fence, log)
+            await _activate_key_or_reencrypt_batch(store, mirror.snapshot, sealer, fence, log)
         except DrayError as error:
             log.warning("secrets not re-encrypted", error=str(error))
 
 
-async def _step(
+async def _activate_key_or_reencrypt_batch(
     store: Store, snapshot: Snapshot, sealer: Sealer, fence: Compare, log: Logger
 ) -> None:
     """Activate the new key or re-encrypt one batch; the next step retries write conflicts."""

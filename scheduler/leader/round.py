@@ -159,57 +159,56 @@ class SchedulingLoop:
         self._mirror = mirror
         self._streams = streams
         self._executor = executor
-        self._ids = ids
-        self._on_news = on_news
+        self._id_factory = ids
+        self._on_round_status = on_news
         self._metrics = metrics
         self._clock = clock
         self._log = log
-        self._keys_max = keys_max
-        self._fleet = NodeColumns(rules)
-        self._dirty = DirtyProjects()
+        self._txn_keys_max = keys_max
+        self._node_columns = NodeColumns(rules)
+        self._dirty_projects = DirtyProjects()
         self._failing_projects = FailingProjects()
-        self._troubles = TaskFailureEvents()
+        self._task_failure_events = TaskFailureEvents()
         self.replaced = ReplacedTasks()
-        self._problems: tuple[str, ...] = ()
-        self._full_at_s = 0.0  # when all projects are due; infinite: they are being planned
-        self._full_took_s = 0.0
-        self._scope = Scope({}, frozenset())
-        self._batches: list[Batch] = []
-        self._reported_steps = 0  # steps of this round whose events are drafted
-        self._dispatch = Dispatcher(streams, clock)
-        self._seen = StoreRevision(-1)
+        self._planning_problems: tuple[str, ...] = ()
+        self._next_full_round_at_s = 0.0  # infinite while a full round is in progress
+        self._full_round_duration_s = 0.0
+        self._round_scope = Scope({}, frozenset())
+        self._step_batches: list[Batch] = []
+        self._reported_step_count = 0  # steps of this round whose events are drafted
+        self._dispatcher = Dispatcher(streams, clock)
+        self._last_seen_revision = StoreRevision(-1)
         # A plan from before the election, or from before the last commit, would do things twice.
         self._committed_revision = StoreRevision(term.epoch.create_revision)
         self._previous_snapshot: Snapshot | None = None
-        self._pending: dict[SlotKey, str] = {}
-        self._notes: dict[str, str] = {}
-        self._planned_from: StoreRevision | None = None
+        self._pending_reasons: dict[SlotKey, str] = {}
+        self._notes_by_subject: dict[str, str] = {}
+        self._planned_revision: StoreRevision | None = None
         self._tasks: TaskIndex | None = None
-        self._removed_at_s: dict[VolumeRemoval, float] = {}
+        self._volume_removal_sent_at_s: dict[VolumeRemoval, float] = {}
         self._wake_at_unix_s: float | None = None
-        epoch = term.epoch
-        epoch_text = f"{epoch.generation}/{epoch.create_revision}"
-        self._drafts: list[EventDraft] = [leader_event(leader_name, epoch_text)]
+        epoch = f"{term.epoch.generation}/{term.epoch.create_revision}"
+        self._unstored_events: list[EventDraft] = [leader_event(leader_name, epoch)]
 
     @property
     def pending(self) -> Mapping[SlotKey, str]:
         """Why each unplaced slot got no node, in one sentence. Replaced, never mutated."""
-        return self._pending
+        return self._pending_reasons
 
     @property
     def notes(self) -> Mapping[str, str]:
         """What the last plan skipped or postponed, by subject ("shop/web"). Never mutated."""
-        return self._notes
+        return self._notes_by_subject
 
     @property
     def problems(self) -> tuple[str, ...]:
         """The projects and nodes that are skipped, with one sentence of reason each."""
-        return self._problems
+        return self._planning_problems
 
     @property
     def planned(self) -> StoreRevision | None:
         """The store revision from which the last completed round was planned; None: none yet."""
-        return self._planned_from
+        return self._planned_revision
 
     @property
     def tasks(self) -> TaskIndex | None:
@@ -240,14 +239,14 @@ class SchedulingLoop:
 
     async def _wait_for_trigger(self) -> str:
         """Wait for a reason for the next round, and return it."""
-        if self._dirty.has_more:
+        if self._dirty_projects.has_more:
             return "more"
         pause_s = FULL_ROUND_INTERVAL_S
         if self._wake_at_unix_s is not None:
             pause_s = min(pause_s, max(0.0, self._wake_at_unix_s - self._clock.unix_s()))
         done = await first_of(
             self._streams.wait_changed(),
-            self._mirror.wait_changed(self._seen),
+            self._mirror.wait_changed(self._last_seen_revision),
             self._clock.sleep(pause_s),
         )
         return "+".join(("reports", "store", "time")[index] for index in done)
@@ -257,44 +256,46 @@ class SchedulingLoop:
         start_s = self._clock.monotonic_s()
         conflicts = 0
         done: list[Step] = []
-        self._reported_steps = 0
-        self._on_news(None)
+        self._reported_step_count = 0
+        self._on_round_status(None)
         with canonical_line(self._log, "round", self._clock, reason=reason) as line:
             while True:
                 await self._mirror.wait_revision(self._committed_revision)
                 snapshot = self._mirror.snapshot
-                self._seen = snapshot.revision
-                await self._dispatch.catch_up(snapshot)
-                planned = await self._plan(snapshot)
+                self._last_seen_revision = snapshot.revision
+                await self._dispatcher.catch_up(snapshot)
+                planned = await self._plan_round(snapshot)
                 revisions = ChainMap({}, cast("dict[str, StoreRevision]", snapshot.mod_revisions))
                 outcome = _Outcome(revisions, snapshot.revision, done)
-                end = await self._commit(planned, outcome)
+                end = await self._commit_plan(planned, outcome)
                 if end is not _End.CONFLICT or conflicts == CONFLICTS_MAX:
                     break
                 conflicts += 1
-                await self._catch_up(outcome.revision)
+                await self._wait_for_mirror(outcome.revision)
             status = _round_status(planned, outcome, self._clock, start_s, conflicts, reason)
             _add_log_fields(line, planned, status, outcome)
         if end is _End.DONE:
-            self._notes = self._notes_after(planned)
-            self._planned_from = planned.snapshot.revision
-            self._tasks = self._dirty.tasks()
+            self._notes_by_subject = self._merge_notes(planned)
+            self._planned_revision = planned.snapshot.revision
+            self._tasks = self._dirty_projects.tasks()
             timed = planned.plan.timed
-            self._dirty.done(self._scope, planned.waiting, planned.left, timed=timed)
-            if self._full_at_s == math.inf and not self._dirty.is_sweeping:
-                pause_s = max(FULL_ROUND_INTERVAL_S, FULL_ROUND_PAUSE_FACTOR * self._full_took_s)
-                self._full_at_s = self._clock.monotonic_s() + pause_s
+            self._dirty_projects.done(self._round_scope, planned.waiting, planned.left, timed=timed)
+            if self._next_full_round_at_s == math.inf and not self._dirty_projects.is_sweeping:
+                pause_s = max(
+                    FULL_ROUND_INTERVAL_S, FULL_ROUND_PAUSE_FACTOR * self._full_round_duration_s
+                )
+                self._next_full_round_at_s = self._clock.monotonic_s() + pause_s
         self._metrics.observe_round(status)
-        self._on_news(status)
+        self._on_round_status(status)
         return end
 
-    async def _plan(self, snapshot: Snapshot) -> RoundPlan:
+    async def _plan_round(self, snapshot: Snapshot) -> RoundPlan:
         """Return the plan, made in the worker thread."""
         if self._tasks is not None:
             self._streams.observations.traffic.learn(self._tasks.task)
         now_unix_s = self._streams.read_clock()
         observed = self._streams.observations.observed()
-        is_full = self._clock.monotonic_s() >= self._full_at_s
+        is_full = self._clock.monotonic_s() >= self._next_full_round_at_s
         wake_at_unix_s = self._wake_at_unix_s
         is_time = wake_at_unix_s is not None and now_unix_s >= wake_at_unix_s
 
@@ -302,19 +303,21 @@ class SchedulingLoop:
             planned = plan_round(
                 stored,
                 observed,
-                self._fleet,
+                self._node_columns,
                 epoch=self._term.epoch,
                 now_unix_s=now_unix_s,
-                ids=self._ids,
+                ids=self._id_factory,
                 scope=scope,
             )
-            batches = step_batches(stored, planned.steps, self._term.epoch, keys_max=self._keys_max)
+            batches = step_batches(
+                stored, planned.steps, self._term.epoch, keys_max=self._txn_keys_max
+            )
             return planned, list(batches)
 
         start_s = self._clock.monotonic_s()
 
         def plan() -> tuple[Scope, Scope, list[str], RoundPlan, list[Batch]]:
-            due = self._dirty.scope(snapshot, observed, is_full=is_full, is_time=is_time)
+            due = self._dirty_projects.scope(snapshot, observed, is_full=is_full, is_time=is_time)
             included = self._failing_projects.without(due, snapshot, start_s)
             suspects = self._failing_projects.suspects
             parts = plan_with_fault_isolation(plan_part, snapshot, included, suspects)
@@ -322,28 +325,28 @@ class SchedulingLoop:
 
         loop = asyncio.get_running_loop()
         result = await loop.run_in_executor(self._executor, plan)
-        self._scope, included, nodes, planned, self._batches = result
+        self._round_scope, included, nodes, planned, self._step_batches = result
         for failure in self._failing_projects.note(
             included, planned.plan.failures, snapshot, start_s
         ):
             self._log.error(
                 "project cannot be planned", project=failure.project, exc_info=failure.error
             )
-            self._drafts.append(failure_event(failure))
-        self._problems = (*self._failing_projects.problems, *nodes)
+            self._unstored_events.append(failure_event(failure))
+        self._planning_problems = (*self._failing_projects.problems, *nodes)
         wake_times = [planned.plan.wake_at_unix_s, None if is_time else wake_at_unix_s]
         self._wake_at_unix_s = min(
             (wake_time for wake_time in wake_times if wake_time is not None), default=None
         )
         if is_full:
-            self._full_at_s, self._full_took_s = math.inf, 0.0
-        self._full_took_s += self._clock.monotonic_s() - start_s
+            self._next_full_round_at_s, self._full_round_duration_s = math.inf, 0.0
+        self._full_round_duration_s += self._clock.monotonic_s() - start_s
         return planned
 
     def _node_problems(self, snapshot: Snapshot, observed: Observed) -> Iterator[str]:
         """Yield a message per node that gets no new tasks because of a bad report or record."""
         for node_id, record in snapshot.nodes.items():
-            node, error = observed.nodes.get(node_id), self._fleet.problems.get(node_id)
+            node, error = observed.nodes.get(node_id), self._node_columns.problems.get(node_id)
             if node is not None and node.unread:
                 reason = f"a report of it cannot be read ({node.unread})"
             elif error is not None:
@@ -354,12 +357,12 @@ class SchedulingLoop:
                 continue
             yield f"node {record.name} gets no new tasks, and keeps what it runs: {reason}"
 
-    async def _commit(self, planned: RoundPlan, outcome: _Outcome) -> _End:
+    async def _commit_plan(self, planned: RoundPlan, outcome: _Outcome) -> _End:
         """Write verdicts, then steps, then events; send nodes what is written at once."""
         snapshot = planned.snapshot
         verdicts = verdict_batches(snapshot, planned.plan.verdicts)
-        for batch in merge_batches(verdicts, self._batches):
-            if (end := await self._write(planned, batch, outcome)) is not _End.DONE:
+        for batch in merge_batches(verdicts, self._step_batches):
+            if (end := await self._commit_batch(planned, batch, outcome)) is not _End.DONE:
                 return end
         if (end := await self._remove_volumes(planned)) is not _End.DONE:
             return end
@@ -372,7 +375,7 @@ class SchedulingLoop:
         """
         now_s = self._clock.monotonic_s()
         removals = planned.plan.removals
-        known = self._removed_at_s
+        known = self._volume_removal_sent_at_s
         due = [
             removal
             for removal in removals
@@ -386,11 +389,13 @@ class SchedulingLoop:
                 return self._classify_conflict(response)
         for removal in due:
             self._streams.remove_volumes(removal.node_id, removal.project, removal.names)
-        self._removed_at_s = {removal: known.get(removal, now_s) for removal in removals}
-        self._removed_at_s |= dict.fromkeys(due, now_s)
+        self._volume_removal_sent_at_s = {
+            removal: known.get(removal, now_s) for removal in removals
+        }
+        self._volume_removal_sent_at_s |= dict.fromkeys(due, now_s)
         return _End.DONE
 
-    async def _write(self, planned: RoundPlan, batch: Batch, outcome: _Outcome) -> _End:
+    async def _commit_batch(self, planned: RoundPlan, batch: Batch, outcome: _Outcome) -> _End:
         """Commit one batch, note its result, and send its assignments."""
         fences = fences_of(planned.snapshot, self._term.fence)
         values = {put.key: put.value for put in batch.operations if isinstance(put, Put)}
@@ -410,10 +415,12 @@ class SchedulingLoop:
         for step in batch.steps:
             outcome.pins.update({VolumeKey(p.project, p.volume): p for _, p in step.pins})
         written = [replace(stored, mod_revision=response.revision) for stored in batch.assignments]
-        await self._push(planned, written, outcome)
+        await self._push_assignments(planned, written, outcome)
         return _End.DONE
 
-    async def _push(self, planned: RoundPlan, written: list[Assignment], outcome: _Outcome) -> None:
+    async def _push_assignments(
+        self, planned: RoundPlan, written: list[Assignment], outcome: _Outcome
+    ) -> None:
         if written:
             rollouts = {
                 change.verdict.service: change.verdict
@@ -421,7 +428,7 @@ class SchedulingLoop:
                 if isinstance(change, VerdictPut) and isinstance(change.verdict, RolloutVerdict)
             }
             snapshot = planned.snapshot
-            await self._dispatch.committed(snapshot, written, outcome.pins, rollouts)
+            await self._dispatcher.committed(snapshot, written, outcome.pins, rollouts)
 
     async def _commit_txn(self, txn: Txn) -> Committed | Conflict:
         """Commit; if the response is lost, wait until the mirror shows the result, then raise."""
@@ -430,7 +437,7 @@ class SchedulingLoop:
             response = await self._store.commit(txn)
         except AmbiguousWrite:
             reading = await self._store.get(LEADER)
-            await self._catch_up(reading.revision)
+            await self._wait_for_mirror(reading.revision)
             raise
         self._metrics.observe_commit(self._clock.monotonic_s() - start_s)
         if isinstance(response, Committed) and txn.operations:
@@ -448,7 +455,7 @@ class SchedulingLoop:
                 return _End.CONFLICT
         return _End.DEPOSED
 
-    async def _catch_up(self, revision: StoreRevision) -> None:
+    async def _wait_for_mirror(self, revision: StoreRevision) -> None:
         """Wait at most `CATCH_UP_TIMEOUT_S` until the mirror reaches a revision."""
         try:
             async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
@@ -459,52 +466,52 @@ class SchedulingLoop:
     async def _store_events(self, planned: RoundPlan, outcome: _Outcome) -> _End:
         """Store the events of what was requested, reported and done since the last round."""
         snapshot = planned.snapshot
-        drafts = [*self._drafts]
+        drafts = [*self._unstored_events]
         if self._previous_snapshot is not None:
             drafts += desired_state_events(self._previous_snapshot, snapshot)
             drafts += verdict_events(self._previous_snapshot, snapshot)
             drafts += run_events(self._previous_snapshot, snapshot)
         drafts += condition_events(snapshot, self._streams.take_changes())
         now_s, attempts = self._clock.monotonic_s(), planned.observed.attempts
-        drafts += self._troubles.events(attempts, self._dirty.slot_of, now_s)
-        fresh_steps = outcome.steps[self._reported_steps :]
-        self._reported_steps = len(outcome.steps)
+        drafts += self._task_failure_events.events(attempts, self._dirty_projects.slot_of, now_s)
+        fresh_steps = outcome.steps[self._reported_step_count :]
+        self._reported_step_count = len(outcome.steps)
         drafts += round_events(planned, fresh_steps[:EVENT_DRAFTS_MAX])
-        pending, fresh = pending_reasons_and_events(planned, self._pending)
+        pending, fresh = pending_reasons_and_events(planned, self._pending_reasons)
         if _have_all_nodes_connected(planned):
             drafts += fresh
-            self._pending = {**self._still_pending(snapshot), **pending}
+            self._pending_reasons = {**self._pending_reasons_outside_scope(snapshot), **pending}
         self._previous_snapshot = snapshot
-        self._drafts = drafts[-EVENT_DRAFTS_MAX:]
+        self._unstored_events = drafts[-EVENT_DRAFTS_MAX:]
         puts = event_puts(
             snapshot.events,
-            self._drafts,
+            self._unstored_events,
             now_unix_s=self._clock.unix_s(),
             events_max=snapshot.cluster.limits.events_max,
         )
         for batch in operation_batches(puts):
-            if (end := await self._write(planned, batch, outcome)) is not _End.DONE:
+            if (end := await self._commit_batch(planned, batch, outcome)) is not _End.DONE:
                 return end
-        self._drafts = []
+        self._unstored_events = []
         return _End.DONE
 
-    def _still_pending(self, snapshot: Snapshot) -> dict[SlotKey, str]:
+    def _pending_reasons_outside_scope(self, snapshot: Snapshot) -> dict[SlotKey, str]:
         """Return the pending slots that this round did not plan, of services that still exist."""
-        planned_services = self._scope.services
+        planned_services = self._round_scope.services
         assert planned_services is not None, "a round has a scope"
         return {
             slot: reason
-            for slot, reason in self._pending.items()
+            for slot, reason in self._pending_reasons.items()
             if slot.service_key not in planned_services and slot.service_key in snapshot.services
         }
 
-    def _notes_after(self, planned: RoundPlan) -> dict[str, str]:
+    def _merge_notes(self, planned: RoundPlan) -> dict[str, str]:
         """Return the notes of this plan, and those of services that it did not cover."""
-        planned_services = self._scope.services
+        planned_services = self._round_scope.services
         assert planned_services is not None, "a round has a scope"
         others = planned.snapshot.services.keys() - planned_services
-        kept = {subject_of(key) for key in others} & self._notes.keys()
-        notes = {subject: self._notes[subject] for subject in kept}
+        kept = {subject_of(key) for key in others} & self._notes_by_subject.keys()
+        notes = {subject: self._notes_by_subject[subject] for subject in kept}
         for note in planned.plan.notes:
             before = notes.get(note.subject)
             notes[note.subject] = f"{before}; {note.message}" if before else note.message

@@ -75,13 +75,13 @@ class ScalingLoop:
         self._term = term
         self._store = store
         self._mirror = mirror
-        self._memory = memory
-        self._on_news = on_news
+        self._get_leader_state = memory
+        self._on_scaling_status = on_news
         self._clock = clock
         self._log = log
         self._external_metrics = ExternalMetrics(relays, clock, prometheus_hosts)
         self._scaling_states: dict[ServiceKey, ScalingState] = {}
-        self._written = StoreRevision(0)
+        self._last_written_revision = StoreRevision(0)
 
     async def run(self) -> None:
         """Evaluate all autoscaled services every `POLL_INTERVAL_S` until cancelled."""
@@ -94,53 +94,57 @@ class ScalingLoop:
                     self._log.warning("services not scaled", error=str(error))
 
     async def _scale_services(self, group: asyncio.TaskGroup) -> None:
-        await self._mirror.wait_revision(self._written)
-        snapshot, memory = self._mirror.snapshot, self._memory()
+        await self._mirror.wait_revision(self._last_written_revision)
+        snapshot, memory = self._mirror.snapshot, self._get_leader_state()
         if memory is None or memory.tasks is None:
             return  # nothing was planned yet in this term
-        courses: dict[ServiceKey, ScalingState] = {}
+        states: dict[ServiceKey, ScalingState] = {}
         statuses: dict[ServiceKey, ServiceScaling] = {}
         operations: dict[str, Operation] = {
-            delete.key: delete for delete in _stale_decisions(snapshot)
+            delete.key: delete for delete in _stale_decision_deletes(snapshot)
         }
         for number, (key, record) in enumerate(_autoscaled_services(snapshot)):
             if number % _SERVICES_PER_YIELD == _SERVICES_PER_YIELD - 1:
                 await asyncio.sleep(0)
-            bounds, replicas = record.spec.dray.autoscale, record.spec.mode.replicas
-            assert bounds is not None, key
+            autoscale, replicas = record.spec.dray.autoscale, record.spec.mode.replicas
+            assert autoscale is not None, key
             tasks, observed = memory.tasks.get(key, {}), memory.observed
             serving = serving_task(tasks, observed)
-            neighbour = partial(_serving_task_of, snapshot, memory, key.project)
-            answers = self._external_metrics.answers(key, bounds, serving, neighbour, group)
+            find_serving_task = partial(_serving_task_of, snapshot, memory, key.project)
+            answers = self._external_metrics.answers(
+                key, autoscale, serving, find_serving_task, group
+            )
             traffic = memory.traffic
-            per_s = traffic.of_service(key) if traffic.passed_s and bounds.requests_target else None
+            per_s = (
+                traffic.of_service(key) if traffic.passed_s and autoscale.requests_target else None
+            )
             recommendations = recommend_replicas(
                 record, tasks, observed, memory.usage, answers, per_s, self._clock.unix_s()
             )
-            course = decide_replicas(
-                bounds,
+            state = decide_replicas(
+                autoscale,
                 replicas,
                 recommendations,
                 self._scaling_states.get(key),
                 self._clock.monotonic_s(),
             )
-            courses[key] = course
+            states[key] = state
             statuses[key] = ServiceScaling(
-                bounds.replicas_min,
-                bounds.replicas_max,
-                course.replicas,
-                course.held,
+                autoscale.replicas_min,
+                autoscale.replicas_max,
+                state.replicas,
+                state.held,
                 recommendations,
             )
-            if course.replicas != replicas:
-                decision = self._decision_put(key, record, course.replicas, recommendations)
+            if state.replicas != replicas:
+                decision = self._build_decision_put(key, record, state.replicas, recommendations)
                 operations[decision.key] = decision
-        await self._write(snapshot, operations.values())
-        self._scaling_states = courses
+        await self._commit_decisions(snapshot, operations.values())
+        self._scaling_states = states
         self._external_metrics.forget()
-        self._on_news(statuses)
+        self._on_scaling_status(statuses)
 
-    def _decision_put(
+    def _build_decision_put(
         self,
         key: ServiceKey,
         record: ServiceRecord,
@@ -160,13 +164,13 @@ class ScalingLoop:
         verdict = ScalingVerdict(key, record.revision, replicas, self._clock.unix_s(), reason)
         return Put(scaling_key(key), encode(verdict))
 
-    async def _write(self, snapshot: Snapshot, operations: Iterable[Operation]) -> None:
+    async def _commit_decisions(self, snapshot: Snapshot, operations: Iterable[Operation]) -> None:
         """Store decisions; the next poll repeats those that conflict."""
         fences = fences_of(snapshot, self._term.fence)
         for batch in operation_batches(operations):
             response = await self._store.commit(batch.txn(fences, snapshot.mod_revisions))
             if isinstance(response, Committed):
-                self._written = response.revision
+                self._last_written_revision = response.revision
 
 
 def _serving_task_of(
@@ -195,7 +199,7 @@ def _autoscaled_services(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, Servi
             yield key, record
 
 
-def _stale_decisions(snapshot: Snapshot) -> Iterator[Delete]:
+def _stale_decision_deletes(snapshot: Snapshot) -> Iterator[Delete]:
     """Yield the deletion of decisions on services that are gone, or have a newer revision."""
     unreadable = damage_of(snapshot).projects
     for key, verdict in snapshot.scalings.items():

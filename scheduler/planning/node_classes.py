@@ -26,17 +26,17 @@ PIDS_MAX: Final = 4_194_304
 _RULE_NAMES: Final = "cpu, memory, reserve_cpus, reserve_memory, reserve_disk, reserve_pids"
 
 
-def node_classes(told: StringMap) -> tuple[NodeClass, ...]:
+def node_classes(rules_by_class: StringMap) -> tuple[NodeClass, ...]:
     """Return the classes, in order.
 
     Args:
-        told: The rules of each class, by its name.
+        rules_by_class: The rules of each class, by its name.
 
     Raises:
         InvalidRequest: A rule is unknown, repeated, or has a value out of bounds; the message names
             the class, the rule and what is allowed.
     """
-    return tuple(_parse_class(name, text) for name, text in told)
+    return tuple(_parse_class(name, text) for name, text in rules_by_class)
 
 
 def _parse_class(name: str, text: str) -> NodeClass:
@@ -71,7 +71,7 @@ def _with_rule(node_class: NodeClass, rule: str, value: str) -> NodeClass:
         case "reserve_disk":
             return replace(node_class, reserve=replace(reserve, disk_bytes=parse_bytes(value)))
         case "reserve_pids":
-            return replace(node_class, reserve=_with_pids(reserve, value))
+            return replace(node_class, reserve=_with_reserved_pids(reserve, value))
         case _:
             raise InvalidRequest(f"there is no such rule; valid are {_RULE_NAMES}")
 
@@ -89,7 +89,7 @@ def _parse_percent(text: str) -> int:
     return percent
 
 
-def _with_pids(reserve: ResourceReservations, text: str) -> ResourceReservations:
+def _with_reserved_pids(reserve: ResourceReservations, text: str) -> ResourceReservations:
     if not (text.isascii() and text.isdecimal() and len(text) <= len(str(PIDS_MAX))):
         raise InvalidRequest(f"{text!r} is not a whole number")
     if int(text) > PIDS_MAX:

@@ -31,16 +31,16 @@ def backoff_s(failures: int) -> float:
 
 
 def due_unix_s(
-    key: IngressKey | None, asked: RequiredCertificate, now_unix_s: float = math.inf
+    key: IngressKey | None, required: RequiredCertificate, now_unix_s: float = math.inf
 ) -> float:
     """Return the wall-clock time at which to issue a certificate; infinity: never.
 
     Args:
         key: The stored certificate, if any.
-        asked: The required certificate.
+        required: The required certificate.
         now_unix_s: Wall clock; stored times after it come from a clock that was ahead.
     """
-    if key is None or key.issuer != asked.issuer:
+    if key is None or key.issuer != required.issuer:
         return 0.0
     if key.problem:
         is_misdated = key.failed_unix_s > now_unix_s + BACKOFF_INITIAL_S
@@ -50,6 +50,6 @@ def due_unix_s(
         if key.begins_unix_s > now_unix_s:
             return 0.0
         validity_s = min(validity_s, LOCAL_VALIDITY_S)  # the rest is backdating
-    if asked.project:
+    if required.project:
         return math.inf  # a changed secret changes the issuer string
     return key.ends_unix_s - validity_s + RENEWAL_FRACTION * validity_s

@@ -40,7 +40,7 @@ LOCAL_ISSUER: Final = "local"
 CERTIFICATES_BYTES_MAX: Final = 2_700_000  # of one message, whose limit is 4 MiB: about 1,000
 TARGETS_BYTES_MAX: Final = 1_400_000  # of the same message: 10,000 usual routes
 TARGETS_MAX: Final = 10_000  # items of one list on the wire
-_DIGEST_DIGITS: Final = 12
+_DIGEST_PREFIX_CHARS: Final = 12
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ def acme_issuer(acme: Acme) -> str:
     return f"acme {acme.url}"
 
 
-def _routes(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, IngressRoute]]:
+def _iter_service_routes(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, IngressRoute]]:
     for key in sorted(key for key, record in snapshot.services.items() if record.spec.dray.ingress):
         for route in snapshot.services[key].spec.dray.ingress:
             yield key, route
@@ -80,9 +80,12 @@ def _routes(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, IngressRoute]]:
 def ingress_targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
     """Return the routes of all services with their virtual IPs, as many as fit in one message."""
     all_targets = [
-        IngressTarget(key, snapshot.services[key].vip, route) for key, route in _routes(snapshot)
+        IngressTarget(key, snapshot.services[key].vip, route)
+        for key, route in _iter_service_routes(snapshot)
     ]
-    return _take_while_fits(all_targets, target_size_bytes, TARGETS_BYTES_MAX)[:TARGETS_MAX]
+    return _take_smallest_within_bytes(all_targets, target_size_bytes, TARGETS_BYTES_MAX)[
+        :TARGETS_MAX
+    ]
 
 
 def target_size_bytes(target: IngressTarget) -> int:
@@ -99,12 +102,14 @@ def required_certificates(snapshot: Snapshot) -> dict[str, RequiredCertificate]:
     if acme is None:
         return {}
     by_host: dict[str, RequiredCertificate] = {}
-    for key, route in _routes(snapshot):
+    for key, route in _iter_service_routes(snapshot):
         if route.scheme is not IngressScheme.HTTPS:
             continue
         for host in route.hosts:
             if route.certificate:  # a name's own certificate counts for all of its routes
-                by_host[host] = _from_secret(snapshot, key.project, host, route.certificate)
+                by_host[host] = _required_certificate_from_secret(
+                    snapshot, key.project, host, route.certificate
+                )
             elif host not in by_host:
                 by_host[host] = RequiredCertificate(
                     host, acme_issuer(acme) if is_public(host) else LOCAL_ISSUER
@@ -115,7 +120,7 @@ def required_certificates(snapshot: Snapshot) -> dict[str, RequiredCertificate]:
 def route_statuses(snapshot: Snapshot) -> tuple[RouteStatus, ...]:
     """Return the status of all routes and their certificates, as the API reports it."""
     required, keys, statuses = required_certificates(snapshot), snapshot.ingress_keys, []
-    for service, route in _routes(snapshot):
+    for service, route in _iter_service_routes(snapshot):
         failed = (name for name in route.hosts if name in keys and keys[name].problem)
         host = next(failed, route.host)  # each redirecting host has its own certificate
         needed = required.get(host) if route.scheme is IngressScheme.HTTPS else None
@@ -127,7 +132,9 @@ def route_statuses(snapshot: Snapshot) -> tuple[RouteStatus, ...]:
     return tuple(statuses[:TARGETS_MAX])
 
 
-def _from_secret(snapshot: Snapshot, project: str, host: str, name: str) -> RequiredCertificate:
+def _required_certificate_from_secret(
+    snapshot: Snapshot, project: str, host: str, name: str
+) -> RequiredCertificate:
     record = snapshot.projects.get(project)
     secret = next(
         (
@@ -137,22 +144,22 @@ def _from_secret(snapshot: Snapshot, project: str, host: str, name: str) -> Requ
         ),
         None,
     )
-    digest = "" if secret is None else secret.digest.hex()[:_DIGEST_DIGITS]
+    digest = "" if secret is None else secret.digest.hex()[:_DIGEST_PREFIX_CHARS]
     issuer = f"secret {project}/{name} {digest}".rstrip()
     return RequiredCertificate(host, issuer, project, secret)
 
 
 def certificates_that_fit(keys: Iterable[IngressKey]) -> tuple[IngressCertificate, ...]:
-    """Return certificates for proxies, as many as one message holds; keys in the clear."""
+    """Return as many certificates as fit in one message, with their decrypted keys."""
     certificates = [IngressCertificate(key.public, key.private_key) for key in keys]
-    return _take_while_fits(
+    return _take_smallest_within_bytes(
         certificates,
         lambda certificate: len(certificate.chain) + len(certificate.private_key),
         CERTIFICATES_BYTES_MAX,
     )
 
 
-def _take_while_fits(
+def _take_smallest_within_bytes(
     items: Iterable[_T], size_bytes: Callable[[_T], int], bytes_max: int
 ) -> tuple[_T, ...]:
     """Return as many items as fit, smallest first, so that a large one cannot crowd out others."""

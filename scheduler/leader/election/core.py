@@ -298,24 +298,24 @@ class ElectionMachine:
         """Start as a follower without a lease.
 
         Args:
-            parameters: Who campaigns.
+            parameters: The candidate's id and lease TTL.
             highest: The highest epoch seen before this start.
             position: The highest generation and revision of the store seen before this start.
         """
-        self._parameters = parameters
-        self._highest = highest
-        self._position = position
+        self._config = parameters
+        self._highest_epoch = highest
+        self._highest_store_position = position
         self._role = Role.FOLLOWING
         self._epoch = NO_EPOCH
         self._lease: _Lease | None = None
-        self._seen: StoreObserved | None = None
-        self._dead: dict[StoreRevision, str] = {}
-        self._campaign_after = StoreRevision(0)
-        self._in_flight: set[type[Effect]] = set()
+        self._last_observed_store: StoreObserved | None = None
+        self._death_proof_by_revision: dict[StoreRevision, str] = {}
+        self._campaign_after_revision = StoreRevision(0)
+        self._operations_in_flight: set[type[Effect]] = set()
         self._retry_at_s = 0.0
         self._revoke_at_s = 0.0
         self._is_stopping = False
-        self._complaint = ""
+        self._reported_ineligibility = ""
 
     @property
     def role(self) -> Role:
@@ -330,7 +330,7 @@ class ElectionMachine:
     @property
     def position(self) -> Epoch:
         """The highest generation and revision of the store that were seen."""
-        return self._position
+        return self._highest_store_position
 
     @property
     def valid_until_s(self) -> float:
@@ -344,16 +344,19 @@ class ElectionMachine:
         if self._is_stopping:  # no more operations; the end of the term is an event
             return None if self._lease is None else self._lease.valid_until_s
         if self._lease is None:
-            if Grant not in self._in_flight:
+            if Grant not in self._operations_in_flight:
                 times.append(self._retry_at_s)
         else:
             is_leading = self._role is Role.LEADING
             times.append(self._lease.valid_until_s - (STEP_DOWN_MARGIN_S if is_leading else 0.0))
-            if Renew not in self._in_flight:
+            if Renew not in self._operations_in_flight:
                 times.append(self._lease.renew_at_s)
-            if self._may_campaign() and Campaign not in self._in_flight:
+            if self._may_campaign() and Campaign not in self._operations_in_flight:
                 times.append(self._retry_at_s)
-        if Revoke not in self._in_flight and self._lease_to_revoke() is not None:
+        if (
+            Revoke not in self._operations_in_flight
+            and self._revocation_of_dead_leader() is not None
+        ):
             times.append(self._revoke_at_s)
         return min(times, default=None)
 
@@ -366,9 +369,9 @@ class ElectionMachine:
         """
         effects: list[Effect] = []
         self._apply_event(event, now_s, effects)
-        self._check_term(now_s, effects)
-        self._check_lease(now_s, effects)
-        self._check_key(now_s, effects)
+        self._end_term_if_needed(now_s, effects)
+        self._maintain_lease(now_s, effects)
+        self._campaign_or_revoke_dead_leader(now_s, effects)
         return effects
 
     def _apply_event(self, event: Event, now_s: float, effects: list[Effect]) -> None:
@@ -376,40 +379,40 @@ class ElectionMachine:
             case Tick():
                 pass
             case StoreObserved():
-                self._seen = event
-                self._note_position(Epoch(event.generation, event.revision), effects)
+                self._last_observed_store = event
+                self._record_store_position(Epoch(event.generation, event.revision), effects)
                 if event.leader is not None:
-                    self._note_epoch(_epoch_of(event.leader), effects)
+                    self._record_highest_epoch(_epoch_of(event.leader), effects)
             case LeaseGranted() | LeaseRenewed():
                 self._extend_lease(event)
             case NotGranted():
-                self._in_flight.discard(Grant)
+                self._operations_in_flight.discard(Grant)
                 self._retry_at_s = now_s + RETRY_INTERVAL_S
             case NotRenewed():
-                self._in_flight.discard(Renew)
+                self._operations_in_flight.discard(Renew)
                 if self._lease is not None:
                     lease = self._lease
                     self._lease = _Lease(lease.lease, lease.valid_until_s, now_s + RETRY_INTERVAL_S)
             case LeaseEnded():
-                self._in_flight.discard(Renew)
+                self._operations_in_flight.discard(Renew)
                 if self._lease is not None and self._lease.lease == event.lease:
                     self._lease = None
             case CampaignWon():
-                self._in_flight.discard(Campaign)
+                self._operations_in_flight.discard(Campaign)
                 self._begin_term(
                     event.lease, Epoch(event.generation, event.create_revision), effects
                 )
             case CampaignFailed():
-                self._in_flight.discard(Campaign)
-                self._campaign_after = max(self._campaign_after, event.revision)
+                self._operations_in_flight.discard(Campaign)
+                self._campaign_after_revision = max(self._campaign_after_revision, event.revision)
                 self._retry_at_s = now_s + RETRY_INTERVAL_S
             case DeathProved():
-                self._dead = {event.create_revision: event.reason}
+                self._death_proof_by_revision = {event.create_revision: event.reason}
             case Revoked():
-                self._in_flight.discard(Revoke)
+                self._operations_in_flight.discard(Revoke)
                 self._revoke_at_s = now_s + RETRY_INTERVAL_S
             case EpochSeen():
-                self._note_epoch(event.epoch, effects)
+                self._record_highest_epoch(event.epoch, effects)
             case TermEnded():
                 if self._role is Role.ENDING:
                     self._role = Role.FOLLOWING
@@ -418,21 +421,26 @@ class ElectionMachine:
             case _:
                 assert_never(event)
 
-    def _note_position(self, position: Epoch, effects: list[Effect]) -> None:
+    def _record_store_position(self, position: Epoch, effects: list[Effect]) -> None:
         """Record the store's position, and mark it permanently if it went back."""
-        if position < self._position and self._position.create_revision != RESTORED_REVISION:
-            self._position = Epoch(self._position.generation, RESTORED_REVISION)
-            effects.append(PersistEpoch(self._highest))
-        self._position = max(self._position, position)
+        if (
+            position < self._highest_store_position
+            and self._highest_store_position.create_revision != RESTORED_REVISION
+        ):
+            self._highest_store_position = Epoch(
+                self._highest_store_position.generation, RESTORED_REVISION
+            )
+            effects.append(PersistEpoch(self._highest_epoch))
+        self._highest_store_position = max(self._highest_store_position, position)
 
-    def _note_epoch(self, epoch: Epoch, effects: list[Effect]) -> None:
-        if epoch > self._highest:
-            self._highest = epoch
+    def _record_highest_epoch(self, epoch: Epoch, effects: list[Effect]) -> None:
+        if epoch > self._highest_epoch:
+            self._highest_epoch = epoch
             effects.append(PersistEpoch(epoch))
 
     def _extend_lease(self, event: LeaseGranted | LeaseRenewed) -> None:
         """Record until when the lease is certainly valid. A late response never shortens that."""
-        self._in_flight.discard(Grant if isinstance(event, LeaseGranted) else Renew)
+        self._operations_in_flight.discard(Grant if isinstance(event, LeaseGranted) else Renew)
         until_s = event.sent_at_s + event.ttl_s
         held = self._lease
         if isinstance(event, LeaseRenewed):
@@ -449,39 +457,45 @@ class ElectionMachine:
             return
         self._role = Role.LEADING
         self._epoch = epoch
-        self._note_epoch(epoch, effects)
+        self._record_highest_epoch(epoch, effects)
         effects.append(StartTerm(epoch))
 
-    def _check_term(self, now_s: float, effects: list[Effect]) -> None:
+    def _end_term_if_needed(self, now_s: float, effects: list[Effect]) -> None:
         """End the term if there is a reason."""
         if self._role is not Role.LEADING:
             return
-        reason = self._reason_to_end(now_s)
+        reason = self._reason_to_end_term(now_s)
         if reason:
             self._role = Role.ENDING
             effects.append(EndTerm(reason))
 
-    def _reason_to_end(self, now_s: float) -> str:
+    def _reason_to_end_term(self, now_s: float) -> str:
         if self._is_stopping:
             return "the scheduler stops"
         if self._lease is None:
             return "the lease has ended"
         if now_s >= self._lease.valid_until_s - STEP_DOWN_MARGIN_S:
             return "the lease could not be renewed"
-        if self._highest > self._epoch:
+        if self._highest_epoch > self._epoch:
             return "a higher epoch was seen"
-        seen = self._seen
-        if seen is not None and Epoch(seen.generation, seen.revision) < self._position:
+        observed = self._last_observed_store
+        if (
+            observed is not None
+            and Epoch(observed.generation, observed.revision) < self._highest_store_position
+        ):
             return "the store went back"
-        if seen is None or seen.revision < self._epoch.create_revision:
+        if observed is None or observed.revision < self._epoch.create_revision:
             return ""
-        if seen.generation != self._epoch.generation:
+        if observed.generation != self._epoch.generation:
             return "the generation has changed"
-        if seen.leader is None or seen.leader.create_revision != self._epoch.create_revision:
+        if (
+            observed.leader is None
+            or observed.leader.create_revision != self._epoch.create_revision
+        ):
             return "the leader key is gone"
         return ""
 
-    def _check_lease(self, now_s: float, effects: list[Effect]) -> None:
+    def _maintain_lease(self, now_s: float, effects: list[Effect]) -> None:
         """Keep one lease: request it, renew it, drop it when it may have expired."""
         if self._lease is not None and now_s >= self._lease.valid_until_s:
             self._lease = None
@@ -491,71 +505,73 @@ class ElectionMachine:
                 self._lease = None
         elif self._lease is None:
             if now_s >= self._retry_at_s:
-                self._request_operation(Grant(self._parameters.ttl_s), effects)
+                self._request_operation(Grant(self._config.ttl_s), effects)
         elif now_s >= self._lease.renew_at_s:
             self._request_operation(Renew(self._lease.lease), effects)
 
-    def _check_key(self, now_s: float, effects: list[Effect]) -> None:
+    def _campaign_or_revoke_dead_leader(self, now_s: float, effects: list[Effect]) -> None:
         """Campaign for the leader key, or revoke it if its holder is dead."""
-        seen, lease = self._seen, self._lease
-        if seen is None or self._role is not Role.FOLLOWING or self._is_stopping:
+        observed, lease = self._last_observed_store, self._lease
+        if observed is None or self._role is not Role.FOLLOWING or self._is_stopping:
             return
-        if seen.leader is not None:
-            if lease is not None and self._is_unnoticed_win(seen.leader):
-                self._begin_term(lease.lease, _epoch_of(seen.leader), effects)
-            elif (revoke := self._lease_to_revoke()) is not None and now_s >= self._revoke_at_s:
+        if observed.leader is not None:
+            if lease is not None and self._has_won_without_response(observed.leader):
+                self._begin_term(lease.lease, _epoch_of(observed.leader), effects)
+            elif (
+                revoke := self._revocation_of_dead_leader()
+            ) is not None and now_s >= self._revoke_at_s:
                 self._request_operation(revoke, effects)
                 if lease is not None and revoke.lease == lease.lease:
                     self._lease = None
-                    self._check_lease(now_s, effects)  # another one is wanted at once
+                    self._maintain_lease(now_s, effects)  # another one is wanted at once
             return
-        self._dead.clear()
-        complaint = self._ineligibility_reason(seen)
-        if complaint != self._complaint:
-            self._complaint = complaint
-            effects.append(ReportIneligible(complaint))
+        self._death_proof_by_revision.clear()
+        ineligibility = self._ineligibility_reason(observed)
+        if ineligibility != self._reported_ineligibility:
+            self._reported_ineligibility = ineligibility
+            effects.append(ReportIneligible(ineligibility))
         if self._may_campaign() and lease is not None and now_s >= self._retry_at_s:
-            self._request_operation(Campaign(lease.lease, seen.generation), effects)
+            self._request_operation(Campaign(lease.lease, observed.generation), effects)
 
-    def _is_unnoticed_win(self, leader: Leader) -> bool:
+    def _has_won_without_response(self, leader: Leader) -> bool:
         """Return whether the key is ours although the campaign's response was lost.
 
         A key below an epoch that was seen in the meantime does not count.
         """
         is_ours = self._lease is not None and leader.record.lease == self._lease.lease
         epoch = _epoch_of(leader)
-        return is_ours and epoch > self._epoch and epoch >= self._highest
+        return is_ours and epoch > self._epoch and epoch >= self._highest_epoch
 
-    def _lease_to_revoke(self) -> Revoke | None:
+    def _revocation_of_dead_leader(self) -> Revoke | None:
         """Return the revocation of the leader's lease if the leader is proved dead, or None."""
-        leader = None if self._seen is None else self._seen.leader
+        leader = None if self._last_observed_store is None else self._last_observed_store.leader
         if leader is None or self._role is not Role.FOLLOWING or self._is_stopping:
             return None
-        reason = self._dead.get(leader.create_revision, "")
-        if leader.record.scheduler_id == self._parameters.scheduler_id:
-            if Campaign in self._in_flight or self._is_unnoticed_win(leader):
+        reason = self._death_proof_by_revision.get(leader.create_revision, "")
+        if leader.record.scheduler_id == self._config.scheduler_id:
+            if Campaign in self._operations_in_flight or self._has_won_without_response(leader):
                 return None
             reason = "it is an earlier term or life of this scheduler"
         return Revoke(LeaseId(leader.record.lease), reason) if reason else None
 
     def _may_campaign(self) -> bool:
-        seen = self._seen
+        observed = self._last_observed_store
         return (
-            seen is not None
-            and seen.leader is None
+            observed is not None
+            and observed.leader is None
             and self._role is Role.FOLLOWING
             and not self._is_stopping
-            and seen.revision >= self._campaign_after
-            and not self._ineligibility_reason(seen)
+            and observed.revision >= self._campaign_after_revision
+            and not self._ineligibility_reason(observed)
         )
 
-    def _ineligibility_reason(self, seen: StoreObserved) -> str:
+    def _ineligibility_reason(self, observed: StoreObserved) -> str:
         """Return why this scheduler may not lead with the present store, or "".
 
         The epoch that it would lead with is above (generation, revision of the store).
         """
-        peak = max(self._highest, self._position)
-        if peak <= Epoch(seen.generation, seen.revision):
+        peak = max(self._highest_epoch, self._highest_store_position)
+        if peak <= Epoch(observed.generation, observed.revision):
             return ""
         if peak.create_revision == RESTORED_REVISION:
             return (
@@ -565,14 +581,14 @@ class ElectionMachine:
         # Omit the store's revision, which grows with each write, so that this is logged only once.
         return (
             f"generation {peak.generation}, revision {peak.create_revision} was seen before, which "
-            f"this store of generation {seen.generation} has not reached: it was restored from a "
-            "backup, or is another one"
+            f"this store of generation {observed.generation} has not reached: it was restored "
+            "from a backup, or is another one"
         )
 
     def _request_operation(self, effect: Effect, effects: list[Effect]) -> None:
         """Request a store operation, unless one of its kind is in flight."""
-        if type(effect) not in self._in_flight:
-            self._in_flight.add(type(effect))
+        if type(effect) not in self._operations_in_flight:
+            self._operations_in_flight.add(type(effect))
             effects.append(effect)
 
 

@@ -142,38 +142,38 @@ class Election:
             log: Logs every change.
             keeper: Renews the lease while the event loop is blocked, or None.
         """
-        self._keeper = keeper
+        self._lease_keeper = keeper
         self._candidate = candidate
         self._store = store
         self._mirror = mirror
         self._state_file = memory
         self._clock = clock
         self._log = log
-        self._parameters = Parameters(candidate.scheduler_id, ttl_s)
-        self._machine = self._new_machine()
+        self._config = Parameters(candidate.scheduler_id, ttl_s)
+        self._state_machine = self._new_state_machine()
         self._events: asyncio.Queue[Event] = asyncio.Queue()
-        self._leading: asyncio.Task[None] | None = None
-        self._complaint = ""
+        self._leader_task: asyncio.Task[None] | None = None
+        self._ineligible_reason = ""
 
     @property
     def is_leading(self) -> bool:
         """Whether this scheduler leads now."""
-        return self._machine.role is Role.LEADING
+        return self._state_machine.role is Role.LEADING
 
     @property
     def ineligible_reason(self) -> str:
         """The reason why this scheduler may not lead, for the operator; empty: it may."""
-        return self._complaint
+        return self._ineligible_reason
 
     def prove_death(self, create_revision: StoreRevision, reason: str) -> None:
         """Report that the leader whose key has this create revision is dead, with the proof."""
-        self._enqueue(DeathProved(create_revision, reason))
+        self._enqueue_event(DeathProved(create_revision, reason))
 
     def note_epoch(self, epoch: Epoch) -> None:
         """Report that a node has seen a leader of this epoch."""
-        self._enqueue(EpochSeen(epoch))
+        self._enqueue_event(EpochSeen(epoch))
 
-    def _enqueue(self, event: Event) -> None:
+    def _enqueue_event(self, event: Event) -> None:
         if self._events.qsize() < EVENTS_MAX:
             self._events.put_nowait(event)
 
@@ -186,42 +186,42 @@ class Election:
         Raises:
             Exception: What `lead` raised. The lease was revoked.
         """
-        self._machine = self._new_machine()
+        self._state_machine = self._new_state_machine()
         self._events = asyncio.Queue()
         try:
             async with asyncio.TaskGroup() as group:
-                group.create_task(self._watch(), name="election watches")
+                group.create_task(self._watch_store(), name="election watches")
                 group.create_task(self._save_position_periodically(), name="election remembers")
-                await self._drive(group, lead)
+                await self._process_events(group, lead)
         except BaseExceptionGroup as errors:
             raise errors.exceptions[0] from None
         finally:
             await self._resign()
 
-    def _new_machine(self) -> ElectionMachine:
+    def _new_state_machine(self) -> ElectionMachine:
         memory = self._state_file
-        return ElectionMachine(self._parameters, highest=memory.highest, position=memory.position)
+        return ElectionMachine(self._config, highest=memory.highest, position=memory.position)
 
-    async def _drive(self, group: asyncio.TaskGroup, lead: LeaderWork) -> None:
+    async def _process_events(self, group: asyncio.TaskGroup, lead: LeaderWork) -> None:
         event: Event = Tick()
         while True:
             # After the loop was blocked, the machine must know of the keeper's renewals first.
-            for next_event in (self._take_keeper_renewal(), event):
+            for next_event in (self._pop_background_renewal(), event):
                 if next_event is not None:
-                    for effect in self._machine.handle(next_event, self._clock.monotonic_s()):
-                        await self._perform(effect, group, lead)
+                    for effect in self._state_machine.handle(next_event, self._clock.monotonic_s()):
+                        await self._perform_effect(effect, group, lead)
             event = await self._next_event()
 
-    def _take_keeper_renewal(self) -> LeaseRenewed | None:
+    def _pop_background_renewal(self) -> LeaseRenewed | None:
         """Return the keeper's last renewal, if there is a new one."""
-        if self._keeper is None:
+        if self._lease_keeper is None:
             return None
-        self._keeper.heartbeat()
-        return self._keeper.take()
+        self._lease_keeper.heartbeat()
+        return self._lease_keeper.take()
 
     async def _next_event(self) -> Event:
         """Wait for an event, or until the state machine's `wake_at_s`."""
-        wake_at_s = self._machine.wake_at_s
+        wake_at_s = self._state_machine.wake_at_s
         timeout_s = None if wake_at_s is None else max(0.0, wake_at_s - self._clock.monotonic_s())
         try:
             async with asyncio.timeout(timeout_s):
@@ -229,25 +229,29 @@ class Election:
         except TimeoutError:
             return Tick()
 
-    async def _perform(self, effect: Effect, group: asyncio.TaskGroup, lead: LeaderWork) -> None:
+    async def _perform_effect(
+        self, effect: Effect, group: asyncio.TaskGroup, lead: LeaderWork
+    ) -> None:
         match effect:
             case Grant(ttl_s):
-                group.create_task(self._grant(ttl_s), name="grant lease")
+                group.create_task(self._acquire_lease(ttl_s), name="grant lease")
             case Renew(lease):
-                group.create_task(self._renew(lease), name="renew lease")
+                group.create_task(self._renew_lease(lease), name="renew lease")
             case Campaign(lease, generation):
                 group.create_task(self._campaign(lease, generation), name="campaign")
             case Revoke(lease, reason):
-                group.create_task(self._revoke(lease, reason), name="revoke lease")
+                group.create_task(self._revoke_lease(lease, reason), name="revoke lease")
             case StartTerm(epoch):
                 self._log.info("leading", epoch=_format_epoch(epoch))
-                self._leading = group.create_task(self._lead(lead, epoch), name="lead")
+                self._leader_task = group.create_task(
+                    self._run_leader_term(lead, epoch), name="lead"
+                )
                 # A callback, since a task that is cancelled before its first step runs no code.
-                self._leading.add_done_callback(self._on_lead_done)
+                self._leader_task.add_done_callback(self._on_leader_task_done)
             case EndTerm(reason):
                 self._log.warning("no longer leading", reason=reason)
-                if self._leading is not None:
-                    self._leading.cancel()
+                if self._leader_task is not None:
+                    self._leader_task.cancel()
             case PersistEpoch(epoch):
                 await self._persist_state(epoch)
             case ReportIneligible(message):
@@ -255,9 +259,9 @@ class Election:
             case _:
                 assert_never(effect)
 
-    async def _lead(self, lead: LeaderWork, epoch: Epoch) -> None:
+    async def _run_leader_term(self, lead: LeaderWork, epoch: Epoch) -> None:
         """Run the work of a leader for one term."""
-        machine = self._machine
+        machine = self._state_machine
         term = LeaderTerm(
             epoch,
             Compare(LEADER, CompareField.CREATE_REVISION, StoreRevision(epoch.create_revision)),
@@ -267,18 +271,18 @@ class Election:
         await lead(term)
         assert machine.role is Role.ENDING, "the work of a leader ended before its term"
 
-    def _on_lead_done(self, _: asyncio.Task[None]) -> None:
-        if self._machine.role is Role.ENDING:  # otherwise it failed, which ends `run`
+    def _on_leader_task_done(self, _: asyncio.Task[None]) -> None:
+        if self._state_machine.role is Role.ENDING:  # otherwise it failed, which ends `run`
             self._events.put_nowait(TermEnded())
 
     def _log_eligibility(self, message: str) -> None:
-        self._complaint = message
+        self._ineligible_reason = message
         if message:
             self._log.error("this scheduler may not lead", reason=message, hint=RESTORE_HINT)
         else:
             self._log.info("this scheduler may lead again")
 
-    async def _watch(self) -> None:
+    async def _watch_store(self) -> None:
         """Report every change of the mirror to the state machine."""
         revision = StoreRevision(0)
         while True:
@@ -297,7 +301,7 @@ class Election:
     async def _persist_state(self, epoch: Epoch = NO_EPOCH) -> None:
         """Save the highest epoch and revision; a disk error is no reason to stop leading."""
         try:
-            await self._state_file.remember(epoch, self._machine.position)
+            await self._state_file.remember(epoch, self._state_machine.position)
         except DrayError as error:
             self._log.error(
                 "election state not saved", error=str(error), error_code=error.code.name
@@ -305,37 +309,37 @@ class Election:
 
     # --- operations on the store; each ends with an event ---
 
-    async def _grant(self, ttl_s: int) -> None:
+    async def _acquire_lease(self, ttl_s: int) -> None:
         """Get a lease, and attach this scheduler's record to it."""
         sent_at_s = self._clock.monotonic_s()
         try:
             lease = await self._store.grant_lease(ttl_s)
-            await self._announce(lease)
+            await self._register_scheduler(lease)
         except DrayError as error:
             self._log.warning("no lease granted", error=str(error), error_code=error.code.name)
             self._events.put_nowait(NotGranted())
         else:
-            self._hold(lease, sent_at_s)
+            self._hand_lease_to_keeper(lease, sent_at_s)
             self._events.put_nowait(LeaseGranted(lease, float(ttl_s), sent_at_s))
 
-    def _hold(self, lease: LeaseId, sent_at_s: float) -> None:
-        if self._keeper is not None:
-            self._keeper.hold(lease, sent_at_s)
+    def _hand_lease_to_keeper(self, lease: LeaseId, sent_at_s: float) -> None:
+        if self._lease_keeper is not None:
+            self._lease_keeper.hold(lease, sent_at_s)
 
-    async def _announce(self, lease: LeaseId) -> None:
-        me = self._candidate
+    async def _register_scheduler(self, lease: LeaseId) -> None:
+        candidate = self._candidate
         record = SchedulerRecord(
-            me.scheduler_id,
-            str(me.address),
-            me.version,
-            me.node_id,
+            candidate.scheduler_id,
+            str(candidate.address),
+            candidate.version,
+            candidate.node_id,
             self._clock.unix_s(),
             READ_FORMAT_VERSION,
         )
-        put = Put(scheduler_key(me.scheduler_id), encode(record), lease)
+        put = Put(scheduler_key(candidate.scheduler_id), encode(record), lease)
         await self._store.commit(Txn((), (put,)))
 
-    async def _renew(self, lease: LeaseId) -> None:
+    async def _renew_lease(self, lease: LeaseId) -> None:
         sent_at_s = self._clock.monotonic_s()
         try:
             ttl_s = await self._store.renew_lease(lease)
@@ -345,7 +349,7 @@ class Election:
             self._log.warning("lease not renewed", error=str(error), error_code=error.code.name)
             self._events.put_nowait(NotRenewed())
         else:
-            self._hold(lease, sent_at_s)
+            self._hand_lease_to_keeper(lease, sent_at_s)
             self._events.put_nowait(LeaseRenewed(lease, ttl_s, sent_at_s))
 
     async def _campaign(self, lease: LeaseId, generation: int) -> None:
@@ -370,14 +374,14 @@ class Election:
     def _campaign_txn(self, lease: LeaseId, generation: int) -> Txn:
         """Return the transaction that makes this scheduler the leader."""
         snapshot = self._mirror.snapshot
-        me = self._candidate
+        candidate = self._candidate
         record = LeaderRecord(
-            me.scheduler_id,
+            candidate.scheduler_id,
             snapshot.cluster.cluster_id,
             generation,
-            str(me.address),
-            me.node_id,
-            me.version,
+            str(candidate.address),
+            candidate.node_id,
+            candidate.version,
             self._clock.unix_s(),
             lease,
         )
@@ -387,7 +391,7 @@ class Election:
         )
         return Txn(compares, (Put(LEADER, encode(record), lease),))
 
-    async def _revoke(self, lease: LeaseId, reason: str) -> None:
+    async def _revoke_lease(self, lease: LeaseId, reason: str) -> None:
         self._log.warning("leader's lease is revoked", reason=reason)
         try:
             await self._store.revoke_lease(lease)
@@ -397,11 +401,11 @@ class Election:
 
     async def _resign(self) -> None:
         """Revoke the lease, which deletes the leader key and this scheduler's record."""
-        if self._keeper is not None:
-            self._keeper.drop()
+        if self._lease_keeper is not None:
+            self._lease_keeper.drop()
         now_s = self._clock.monotonic_s()
-        effects = self._machine.handle(Stopping(), now_s)
-        effects += self._machine.handle(TermEnded(), now_s)
+        effects = self._state_machine.handle(Stopping(), now_s)
+        effects += self._state_machine.handle(TermEnded(), now_s)
         for effect in effects:
             if isinstance(effect, Revoke):
                 try:
@@ -409,7 +413,7 @@ class Election:
                         await self._store.revoke_lease(effect.lease)
                 except (DrayError, TimeoutError) as error:
                     self._log.warning("lease not revoked", error=str(error))
-        self._leading = None
+        self._leader_task = None
         await self._persist_state()
 
 

@@ -71,12 +71,12 @@ class LeaseKeeper:
             clock: Its clocks.
             log: Gets a line when a renewal was late.
         """
-        self._renewer = renewer
+        self._make_client = renewer
         self._ttl_s = ttl_s
         self._clock = clock
         self._log = log
-        self._held: _HeldLease | None = None
-        self._renewed: LeaseRenewed | None = None
+        self._held_lease: _HeldLease | None = None
+        self._last_renewal: LeaseRenewed | None = None
         self._heartbeat_at_s = 0.0
         self._stop_requested: Future[None] = Future()
 
@@ -101,15 +101,15 @@ class LeaseKeeper:
 
     def hold(self, lease: LeaseId, sent_at_s: float) -> None:
         """Note that a lease was granted or renewed, by a request sent at that time."""
-        self._held = _HeldLease(lease, sent_at_s)
+        self._held_lease = _HeldLease(lease, sent_at_s)
 
     def drop(self) -> None:
         """Forget the lease: it has ended."""
-        self._held = None
+        self._held_lease = None
 
     def take(self) -> LeaseRenewed | None:
         """Return the last renewal of this thread that was not returned yet, or None."""
-        renewed, self._renewed = self._renewed, None
+        renewed, self._last_renewal = self._last_renewal, None
         return renewed
 
     # ---- in its own thread
@@ -122,7 +122,7 @@ class LeaseKeeper:
                 pausing = asyncio.ensure_future(self._clock.sleep(self._next_poll_delay_s()))
                 await asyncio.wait({pausing, ending}, return_when=asyncio.FIRST_COMPLETED)
                 pausing.cancel()
-                held, now_s = self._held, self._clock.monotonic_s()
+                held, now_s = self._held_lease, self._clock.monotonic_s()
                 is_late = (
                     held is not None and now_s - held.sent_at_s > self._ttl_s * LATE_TTL_FRACTION
                 )
@@ -131,7 +131,7 @@ class LeaseKeeper:
                     and is_late
                     and now_s - self._heartbeat_at_s < HEARTBEAT_TIMEOUT_S
                 ):
-                    renewer = renewer or self._renewer()
+                    renewer = renewer or self._make_client()
                     await self._renew(renewer, held, now_s)
         finally:
             if renewer is not None:
@@ -139,7 +139,7 @@ class LeaseKeeper:
 
     def _next_poll_delay_s(self) -> float:
         """Return the time until the lease that is held now is late, if nobody renews it."""
-        interval_s, held = self._ttl_s / POLLS_PER_TTL, self._held
+        interval_s, held = self._ttl_s / POLLS_PER_TTL, self._held_lease
         if held is None:
             return interval_s
         late_at_s = held.sent_at_s + self._ttl_s * LATE_TTL_FRACTION
@@ -149,14 +149,14 @@ class LeaseKeeper:
         try:
             ttl_s = await renewer.renew_lease(held.lease)
         except LeaseLost:
-            if self._held is held:
-                self._held = None
+            if self._held_lease is held:
+                self._held_lease = None
             return
         except DrayError:
             return  # the next poll retries
-        self._renewed = LeaseRenewed(held.lease, ttl_s, now_s)
-        if self._held is held:  # otherwise the election has a newer one, or dropped it
-            self._held = _HeldLease(held.lease, now_s)
+        self._last_renewal = LeaseRenewed(held.lease, ttl_s, now_s)
+        if self._held_lease is held:  # otherwise the election has a newer one, or dropped it
+            self._held_lease = _HeldLease(held.lease, now_s)
         self._log.info(
             "lease renewed late",
             reason="the event loop was blocked, or etcd was slow",

@@ -27,7 +27,7 @@ CONNECT_TIMEOUT_S: Final = 2.0
 REFUSALS_MIN: Final = 2  # in a row
 RECONNECT_DELAY_S: Final = 0.1  # between connections
 INCONCLUSIVE_DELAY_S: Final = 1.0  # after an attempt that proved nothing
-_READ_BYTES: Final = 4_096
+_READ_CHUNK_BYTES: Final = 4_096
 
 
 async def watch_leader(
@@ -49,7 +49,7 @@ async def watch_leader(
         leader = snapshot.leader
         if leader is not None and leader.record.scheduler_id != scheduler_id:
             probing = asyncio.create_task(
-                _probe(leader, prove_death, clock), name="watch the leader"
+                _probe_leader_forever(leader, prove_death, clock), name="watch the leader"
             )
             try:
                 snapshot = await _wait_for_leader_change(mirror, leader, snapshot.revision)
@@ -71,17 +71,17 @@ async def _wait_for_leader_change(
         revision = snapshot.revision
 
 
-async def _probe(
+async def _probe_leader_forever(
     leader: Leader, prove_death: Callable[[StoreRevision, str], None], clock: Clock
 ) -> None:
     """Probe a leader, and report its death each time that it is found dead."""
     while True:
-        if await _is_dead(leader.record.address, clock):
+        if await _is_refusing_connections(leader.record.address, clock):
             prove_death(leader.create_revision, REFUSED_REASON)
             await clock.sleep(INCONCLUSIVE_DELAY_S)
 
 
-async def _is_dead(address: str, clock: Clock) -> bool:
+async def _is_refusing_connections(address: str, clock: Clock) -> bool:
     """Stay connected as long as possible; return whether the address then refuses connections."""
     try:
         endpoint = parse_host_port(address)
@@ -91,7 +91,7 @@ async def _is_dead(address: str, clock: Clock) -> bool:
     refusals = 0
     while refusals < REFUSALS_MIN:
         try:
-            await _stay_connected(endpoint)
+            await _connect_until_closed(endpoint)
         except ConnectionRefusedError:
             refusals += 1
         except (OSError, TimeoutError):
@@ -105,13 +105,13 @@ async def _is_dead(address: str, clock: Clock) -> bool:
     return True
 
 
-async def _stay_connected(endpoint: HostPort) -> None:
+async def _connect_until_closed(endpoint: HostPort) -> None:
     """Connect, and return when the other side has ended the connection."""
     async with asyncio.timeout(CONNECT_TIMEOUT_S):
         reader, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
     try:
         with contextlib.suppress(ConnectionError):
-            while await reader.read(_READ_BYTES):
+            while await reader.read(_READ_CHUNK_BYTES):
                 pass
     finally:
         writer.close()

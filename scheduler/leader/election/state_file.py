@@ -40,9 +40,9 @@ class StateFile:
         """Hold the content of the file; use `open`."""
         self.scheduler_id: Final = scheduler_id
         self._directory = directory
-        self._highest = highest
-        self._position = position
-        self._lock = lock
+        self._highest_epoch = highest
+        self._highest_store_position = position
+        self._lock_file = lock
 
     @classmethod
     def open(cls, directory: Path, ids: IdFactory) -> StateFile:
@@ -60,7 +60,7 @@ class StateFile:
                 directory.mkdir(parents=True, exist_ok=True, mode=0o700)
                 lock = undo.enter_context((directory / _LOCK_FILE_NAME).open("ab"))
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                content = _read(directory / _STATE_FILE_NAME)
+                content = _read_if_exists(directory / _STATE_FILE_NAME)
             except BlockingIOError as error:
                 raise FailedPrecondition(
                     f"another scheduler uses the folder {directory}",
@@ -75,19 +75,21 @@ class StateFile:
                 state_file = cls(directory, SchedulerId(ids.new()), NO_EPOCH, NO_EPOCH, lock)
                 state_file._write()
             else:
-                state_file = cls(directory, *_parse(content, directory / _STATE_FILE_NAME), lock)
+                state_file = cls(
+                    directory, *_parse_state_file(content, directory / _STATE_FILE_NAME), lock
+                )
             undo.pop_all()
             return state_file
 
     @property
     def highest(self) -> Epoch:
         """The highest epoch that was seen; `NO_EPOCH`: none yet."""
-        return self._highest
+        return self._highest_epoch
 
     @property
     def position(self) -> Epoch:
         """The highest generation and revision of the store; `NO_EPOCH`: none yet."""
-        return self._position
+        return self._highest_store_position
 
     async def remember(self, epoch: Epoch = NO_EPOCH, position: Epoch = NO_EPOCH) -> None:
         """Save the values that exceed the saved ones; they are on disk when this returns.
@@ -99,21 +101,24 @@ class StateFile:
         Raises:
             FailedPrecondition: The disk refused it. This process remembers it all the same.
         """
-        if epoch > self._highest or position > self._position:
-            self._highest = max(self._highest, epoch)
-            self._position = max(self._position, position)
+        if epoch > self._highest_epoch or position > self._highest_store_position:
+            self._highest_epoch = max(self._highest_epoch, epoch)
+            self._highest_store_position = max(self._highest_store_position, position)
             await asyncio.to_thread(self._write)
 
     def close(self) -> None:
         """Unlock the directory."""
-        self._lock.close()
+        self._lock_file.close()
 
     def _write(self) -> None:
         """Replace the file atomically."""
         state = {
             "scheduler_id": self.scheduler_id,
-            "epoch": [self._highest.generation, self._highest.create_revision],
-            "store": [self._position.generation, self._position.create_revision],
+            "epoch": [self._highest_epoch.generation, self._highest_epoch.create_revision],
+            "store": [
+                self._highest_store_position.generation,
+                self._highest_store_position.create_revision,
+            ],
         }
         path = self._directory / _STATE_FILE_NAME
         temporary = path.with_suffix(".new")
@@ -127,7 +132,7 @@ class StateFile:
             raise FailedPrecondition(f"cannot write {path}: {error.strerror}") from error
 
 
-def _read(path: Path) -> bytes | None:
+def _read_if_exists(path: Path) -> bytes | None:
     try:
         with path.open("rb") as file:
             return file.read(_FILE_BYTES_MAX)
@@ -135,7 +140,7 @@ def _read(path: Path) -> bytes | None:
         return None
 
 
-def _parse(content: bytes, path: Path) -> tuple[SchedulerId, Epoch, Epoch]:
+def _parse_state_file(content: bytes, path: Path) -> tuple[SchedulerId, Epoch, Epoch]:
     try:
         state = json.loads(content)
         scheduler_id = state["scheduler_id"]

@@ -38,7 +38,7 @@ class LeaderWitnesses:
         self._mirror = mirror
         self._clock = clock
         self._epoch = NO_EPOCH
-        self._silent_to: dict[NodeId, float] = {}  # time of each node's report
+        self._no_response_at_s_by_node: dict[NodeId, float] = {}  # time of each node's report
 
     def note(self, evidence: WitnessEvidence, epoch: Epoch) -> None:
         """Record a node's probe result for the host of the leader of an epoch."""
@@ -50,17 +50,19 @@ class LeaderWitnesses:
             return
         if epoch != self._epoch:
             self._epoch = epoch
-            self._silent_to.clear()
+            self._no_response_at_s_by_node.clear()
         now_s = self._clock.monotonic_s()
-        self._silent_to.pop(evidence.reporter, None)
+        self._no_response_at_s_by_node.pop(evidence.reporter, None)
         if evidence.reach is ReachKind.SILENT and not evidence.cut_off:
-            self._silent_to[evidence.reporter] = now_s
-        count = sum(now_s - at_s < REPORT_WINDOW_S for at_s in self._silent_to.values())
-        if count >= self._witnesses_needed():
+            self._no_response_at_s_by_node[evidence.reporter] = now_s
+        count = sum(
+            now_s - at_s < REPORT_WINDOW_S for at_s in self._no_response_at_s_by_node.values()
+        )
+        if count >= self._reporting_nodes_needed():
             reason = f"its host is silent to {count} nodes"
             self._election.prove_death(StoreRevision(epoch.create_revision), reason)
 
-    def _witnesses_needed(self) -> int:
+    def _reporting_nodes_needed(self) -> int:
         """Return how many nodes have to agree: fewer where there are not so many others."""
         snapshot = self._mirror.snapshot
         down = sum(verdict.down_since_unix_s > 0 for verdict in snapshot.node_verdicts.values())

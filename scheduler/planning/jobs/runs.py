@@ -67,7 +67,7 @@ def build_run_service(record: ServiceRecord, run: JobRun, now_unix_s: float) -> 
             run_name(spec.name, run.number),
             replace(
                 spec.task,
-                container=_with_tick_variable(spec.task.container, run),
+                container=_with_scheduled_time_env_var(spec.task.container, run),
                 networks=networks,
                 container_name="",
                 force=0,
@@ -95,7 +95,7 @@ def build_run_service(record: ServiceRecord, run: JobRun, now_unix_s: float) -> 
     )
 
 
-def _with_tick_variable(container: ContainerSpec, run: JobRun) -> ContainerSpec:
+def _with_scheduled_time_env_var(container: ContainerSpec, run: JobRun) -> ContainerSpec:
     """Add `DRAY_TICK` to a container's environment, unless the file or a user has set it."""
     is_named = any(variable.name == TICK_ENV_VAR for variable in container.environment)
     if is_named or not run.due_unix_s:

@@ -25,7 +25,7 @@ __all__ = ["Schedule"]
 INTERVAL_PREFIX: Final = "@every "
 _MINUTE_S: Final = 60
 _INTERVAL_MAX_S: Final = 366 * 86_400  # keeps ticks within the range of dates
-_CRON_FIELDS: Final = 5  # an optional sixth field in front is the seconds
+_CRON_FIELD_COUNT: Final = 5  # an optional sixth field in front is the seconds
 # Increasing windows in which to search for the newest tick, so that few ticks are enumerated.
 _LOOKBACK_SPANS_S: Final = (60.0, 3_600.0, 86_400.0, 32 * 86_400.0, 366 * 86_400.0)
 
@@ -73,8 +73,8 @@ class Schedule:
             ) from error
         fields = text.split()
         try:
-            seconds = CronSim(f"{fields[0]} * * * * *", _EPOCH).seconds if fields[5:] else {0}
-            minutes = " ".join(fields[-_CRON_FIELDS:])
+            seconds = CronSim(f"{fields[0]} * * * * *", _UNIX_EPOCH).seconds if fields[5:] else {0}
+            minutes = " ".join(fields[-_CRON_FIELD_COUNT:])
             schedule = cls(minutes, tuple(sorted(seconds)), zone)
             has_ticks = schedule.after(0.0) is not None
         except (CronSimError, IndexError, ValueError) as error:
@@ -85,7 +85,7 @@ class Schedule:
 
     def after(self, unix_s: float) -> float | None:
         """Return the first tick after a time; None: there is none."""
-        return next(self._ticks(unix_s), None)
+        return next(self._iter_times_after(unix_s), None)
 
     def newest(self, after_unix_s: float, until_unix_s: float) -> float | None:
         """Return the last tick in (`after_unix_s`, `until_unix_s`], or None.
@@ -99,7 +99,7 @@ class Schedule:
             return until_unix_s // self.every_s * self.every_s
         for span_s in _LOOKBACK_SPANS_S:
             latest = None
-            for tick in self._ticks(max(after_unix_s, until_unix_s - span_s)):
+            for tick in self._iter_times_after(max(after_unix_s, until_unix_s - span_s)):
                 if tick > until_unix_s:
                     break
                 latest = tick
@@ -107,7 +107,7 @@ class Schedule:
                 return latest
         return following  # less than once a year
 
-    def _ticks(self, after_unix_s: float) -> Iterator[float]:
+    def _iter_times_after(self, after_unix_s: float) -> Iterator[float]:
         if self.every_s:
             tick = after_unix_s // self.every_s * self.every_s
             while True:
@@ -123,4 +123,4 @@ class Schedule:
                     yield (last := tick)
 
 
-_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_UNIX_EPOCH: Final = datetime.fromtimestamp(0, UTC)

@@ -73,8 +73,8 @@ def is_misdated(schedule: Schedule, until_unix_s: float, now_unix_s: float) -> b
 
 
 def advance_ticks(
-    clockwork: SchedulePolicy,
-    known: TickState,
+    policy: SchedulePolicy,
+    previous: TickState,
     now_unix_s: float,
     *,
     is_busy: bool,
@@ -83,26 +83,26 @@ def advance_ticks(
     """Return the next tick state. It must be stored before the next call.
 
     Args:
-        clockwork: The job's schedule and policies.
-        known: The previous state.
+        policy: The job's schedule and policies.
+        previous: The previous state.
         now_unix_s: The leader's wall clock.
         is_busy: A run is, or may be, in progress.
         obstacle: Why that run is stuck; empty: it is not, as far as known.
     """
-    ticks = replace(known, run_unix_s=0.0, ends_run=False)
+    ticks = replace(previous, run_unix_s=0.0, ends_run=False)
     if ticks.until_unix_s > now_unix_s + CLOCK_AHEAD_MAX_S:
         return replace(ticks, until_unix_s=now_unix_s, waits_unix_s=0.0)
-    due = clockwork.schedule.newest(ticks.until_unix_s, now_unix_s)
+    due = policy.schedule.newest(ticks.until_unix_s, now_unix_s)
     if due is not None:
         ticks = replace(ticks, until_unix_s=due)
-        if clockwork.missed is MissedTicks.SKIP and now_unix_s - due > MISSED_AFTER_S:
+        if policy.missed is MissedTicks.SKIP and now_unix_s - due > MISSED_AFTER_S:
             ticks = replace(ticks, skipped_unix_s=due, skipped_reason=_MISSED_REASON)
-        elif is_busy and clockwork.overlap is Overlap.SKIP:
+        elif is_busy and policy.overlap is Overlap.SKIP:
             ticks = replace(ticks, skipped_unix_s=due, skipped_reason=obstacle or _OVERLAP_REASON)
         else:
             ticks = replace(ticks, waits_unix_s=due)
     if not ticks.waits_unix_s:
         return ticks
     if is_busy:
-        return replace(ticks, ends_run=clockwork.overlap is Overlap.REPLACE)
+        return replace(ticks, ends_run=policy.overlap is Overlap.REPLACE)
     return replace(ticks, run_unix_s=ticks.waits_unix_s, waits_unix_s=0.0)

@@ -52,8 +52,8 @@ def choose_colocation_target(placement_state: PlacementState, group: TaskGroup) 
         placement_state: The cluster at the group's turn; unchanged when this returns.
         group: The first of its task groups to be placed.
     """
-    household = group.household
-    assert household is not None
+    colocation = group.household
+    assert colocation is not None
     members = [
         TaskGroup(
             service,
@@ -62,21 +62,21 @@ def choose_colocation_target(placement_state: PlacementState, group: TaskGroup) 
             count,
             project_policy=group.project_policy,
         )
-        for service, spec, count in household.tasks
+        for service, spec, count in colocation.tasks
     ]
     members = [members[index] for index in placement_order(placement_state.view, members)]
-    among = household.among
+    among = colocation.among
     possible = (
         np.ones(len(placement_state.view.nodes), np.bool_)
         if among is None
         else placement_state.rows_of(among)
     )
     large = _large_enough_nodes(placement_state, members) & possible
-    if household.home is not None:
-        row = placement_state.view.rows.get(household.home)
+    if colocation.home is not None:
+        row = placement_state.view.rows.get(colocation.home)
         is_large = row is not None and bool(large[row])
         return (
-            ColocationTarget(household.home, large)
+            ColocationTarget(colocation.home, large)
             if is_large
             else ColocationTarget(None, np.zeros_like(large))
         )
@@ -84,7 +84,7 @@ def choose_colocation_target(placement_state: PlacementState, group: TaskGroup) 
     if node_id is None and len(members) == 1:  # any node with room for one is as good
         return ColocationTarget(None, np.zeros_like(large))
     return ColocationTarget(
-        node_id or _node_for_most_members(placement_state, group, members, large), large
+        node_id or _node_fitting_most_services(placement_state, group, members, large), large
     )
 
 
@@ -110,14 +110,18 @@ def _large_enough_nodes(
     """
     view = placement_state.view
     asks = [placement_state.ask(member) for member in members]
-    uses = [use for ask in asks for use in ask.ports]
+    uses = [use for request in asks for use in request.ports]
     if not ports_fit(uses) or any(
         has_anti_affinity_to(one, other) for one in members for other in members
     ):
         return np.zeros(len(view.nodes), dtype=np.bool_)
     devices = (view.gpu_free >= 0).sum(axis=1) * GPU_MILLIS_WHOLE
-    asked = sum(ask.gpu.count * ask.gpu.millis_per_gpu for ask in asks if ask.gpu is not None)
-    is_large = _has_amounts(view.capacity, _total_demand(asks, [1] * len(asks))) & (
+    asked = sum(
+        request.gpu.count * request.gpu.millis_per_gpu
+        for request in asks
+        if request.gpu is not None
+    )
+    is_large = _nodes_with_enough_resources(view.capacity, _total_demand(asks, [1] * len(asks))) & (
         devices >= asked
     )
     is_large |= np.logical_and.reduce(view.capacity[:, :2] == 0, axis=1)
@@ -125,7 +129,7 @@ def _large_enough_nodes(
     return large
 
 
-def _node_for_most_members(
+def _node_fitting_most_services(
     placement_state: PlacementState,
     group: TaskGroup,
     members: Sequence[TaskGroup],
@@ -164,35 +168,41 @@ def _node_with_capacity(
     """
     asks = [placement_state.ask(member) for member in members]
     suits = _eligible_nodes(placement_state, asks) & placement_state.view.accepts_new & among
-    for member, ask in zip(members, asks, strict=True):
-        suits &= placement_state.ranks(ask) < INFEASIBLE_RANK
-        near = evaluate_affinities(placement_state, member, ask)
-        if near is not None and near.allowed.any():  # nowhere: it must be near to another member
-            suits &= near.allowed
-    are_sums_enough = not placement_state.repellers and not any(_needs_trial(ask) for ask in asks)
+    for member, request in zip(members, asks, strict=True):
+        suits &= placement_state.ranks(request) < INFEASIBLE_RANK
+        affinity = evaluate_affinities(placement_state, member, request)
+        if (
+            affinity is not None and affinity.allowed.any()
+        ):  # nowhere: it must be near to another member
+            suits &= affinity.allowed
+    are_sums_enough = not placement_state.repellers and not any(
+        _needs_trial_placement(request) for request in asks
+    )
     most = max(len(member.slots) for member in members)
     while most and suits.any():
         part = [
-            replace(member, slots=member.slots[: _tasks_per_node(member, most)])
+            replace(member, slots=member.slots[: _cap_tasks_per_node(member, most)])
             for member in members
         ]
         counts = [len(reduced.slots) for reduced in part]
-        fits = suits & _has_amounts(placement_state.board.free, _total_demand(asks, counts))
-        for ask, count in zip(asks, counts, strict=True):
-            if ask.ports:
-                fits &= port_capacity(placement_state, ask) >= count
+        fits = suits & _nodes_with_enough_resources(
+            placement_state.board.free, _total_demand(asks, counts)
+        )
+        for request, count in zip(asks, counts, strict=True):
+            if request.ports:
+                fits &= port_capacity(placement_state, request) >= count
         for _ in range(NODES_TRIED_MAX):
             node_id = best_node_among(placement_state, group, fits)
             if node_id is None:
                 break
-            if are_sums_enough or _fits_all(placement_state, part, node_id):
+            if are_sums_enough or _all_fit_on_node(placement_state, part, node_id):
                 return node_id
             fits[placement_state.view.rows[node_id]] = False
         most //= 2
     return None
 
 
-def _fits_all(
+def _all_fit_on_node(
     placement_state: PlacementState, members: Sequence[TaskGroup], node_id: NodeId
 ) -> bool:
     """Return whether all tasks of these groups fit on a node together."""
@@ -206,12 +216,12 @@ def _fits_all(
     return fits
 
 
-def _needs_trial(ask: TaskRequest) -> bool:
+def _needs_trial_placement(request: TaskRequest) -> bool:
     """Return whether it takes more than sums to know if several tasks fit."""
-    return bool(ask.rules or ask.ports) or ask.gpu is not None
+    return bool(request.rules or request.ports) or request.gpu is not None
 
 
-def _tasks_per_node(member: TaskGroup, most: int) -> int:
+def _cap_tasks_per_node(member: TaskGroup, most: int) -> int:
     """Return how many tasks of a service one node may have, up to a number."""
     return min(most, member.spec.placement.replicas_per_node_max or most)
 
@@ -221,19 +231,21 @@ def _eligible_nodes(
 ) -> NDArray[np.bool_]:
     """Return the nodes whose attributes suit all: bool[n_nodes]."""
     eligible = np.ones(len(placement_state.view.nodes), dtype=np.bool_)
-    for ask in asks:
-        eligible &= placement_state.fixed(ask).all
+    for request in asks:
+        eligible &= placement_state.fixed(request).all
     return eligible
 
 
 def _total_demand(asks: Sequence[TaskRequest], counts: Sequence[int]) -> NDArray[np.int64]:
     """Return what so many tasks of each kind take together: int64[n_resources]."""
-    amounts = np.array([ask.amounts for ask in asks], dtype=np.int64)
+    amounts = np.array([request.amounts for request in asks], dtype=np.int64)
     total: NDArray[np.int64] = np.array(counts, dtype=np.int64) @ amounts
     return total
 
 
-def _has_amounts(amounts: NDArray[np.int64], total: NDArray[np.int64]) -> NDArray[np.bool_]:
+def _nodes_with_enough_resources(
+    amounts: NDArray[np.int64], total: NDArray[np.int64]
+) -> NDArray[np.bool_]:
     """Return the nodes with these amounts; what is not asked for does not matter: bool[n_nodes]."""
     enough: NDArray[np.bool_] = ((amounts >= total) | (total == 0)).all(axis=1)
     return enough

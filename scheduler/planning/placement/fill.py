@@ -65,8 +65,8 @@ TASKS_PER_EXAMINED_ROW: Final = 8
 ROWS_GROWTH_FACTOR: Final = 4
 """Factor by which more rows are examined when those were not enough."""
 
-_LOW_BITS: Final = 2**PRICE_SHIFT - 1
-_SHARE_DIVISOR: Final = 10
+_SCORE_BITS_MASK: Final = 2**PRICE_SHIFT - 1
+_REPLICAS_PER_NODE_DIVISOR: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class _Phase:
     is_crowding: bool = False
 
 
-_UNRESTRICTED: Final = (_Phase(),)
+_NO_REPLICA_LIMITS: Final = (_Phase(),)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +113,7 @@ def replicas_per_node_target(replicas_wanted: int) -> int:
 
     That is a tenth of them, or one.
     """
-    return max(1, replicas_wanted // _SHARE_DIVISOR)
+    return max(1, replicas_wanted // _REPLICAS_PER_NODE_DIVISOR)
 
 
 def zone_codes(placement_state: PlacementState) -> NDArray[np.intp] | None:
@@ -151,31 +151,36 @@ def spread_branches(
 
 def place_group(placement_state: PlacementState, group: TaskGroup) -> GroupPlacement:
     """Place as many tasks of a group as fit, and return their nodes."""
-    ask = placement_state.ask(group)
-    near = evaluate_affinities(placement_state, group, ask)
+    request = placement_state.ask(group)
+    affinity = evaluate_affinities(placement_state, group, request)
     count = len(group.slots)
-    phases = _phases(placement_state, group, ask)
-    if count == 1 and near is None and not ask.ports and not ask.spec.placement.spread_over:
-        row = _choose_single_row(placement_state, group, ask, phases[0])
+    phases = _replica_limit_phases(placement_state, group, request)
+    if (
+        count == 1
+        and affinity is None
+        and not request.ports
+        and not request.spec.placement.spread_over
+    ):
+        row = _choose_single_row(placement_state, group, request, phases[0])
         if row is not None:
-            return _reserve_one(placement_state, group, ask, row)
+            return _reserve_for_one_task(placement_state, group, request, row)
     rows: list[int] = []
     devices: list[list[int]] = []
     for phase in phases:
         while len(rows) < count:
-            rest = 1 if near is not None and near.needs_seed else count - len(rows)
-            chosen = _RowChooser(placement_state, group, ask, near, phase).choose(rest)
+            rest = 1 if affinity is not None and affinity.needs_seed else count - len(rows)
+            chosen = _RowChooser(placement_state, group, request, affinity, phase).choose(rest)
             if not len(chosen):
                 break
-            done = _reserve(placement_state, group, ask, chosen)
+            done = _reserve_resources(placement_state, group, request, chosen)
             rows += done.rows
             devices += done.devices
-            near = evaluate_affinities(placement_state, group, ask)
+            affinity = evaluate_affinities(placement_state, group, request)
     return GroupPlacement(rows, devices)
 
 
-def _phases(
-    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest
+def _replica_limit_phases(
+    placement_state: PlacementState, group: TaskGroup, request: TaskRequest
 ) -> tuple[_Phase, ...]:
     """Return the placement phases of a group.
 
@@ -183,12 +188,14 @@ def _phases(
     replicas per node or zone. A service that explicitly requests BINPACK has no per-node share.
     """
     if group.replicas_wanted <= 1:
-        return _UNRESTRICTED
-    policy = ask.spec.dray.policy
+        return _NO_REPLICA_LIMITS
+    policy = request.spec.dray.policy
     if policy is PackingPolicy.INHERIT:
         policy = group.project_policy
-    prefers = bool(ask.spec.placement.spread_over) or not all(rule.required for rule in ask.rules)
-    return _phases_of(
+    prefers = bool(request.spec.placement.spread_over) or not all(
+        rule.required for rule in request.rules
+    )
+    return _build_replica_limit_phases(
         group.replicas_wanted,
         is_packed=policy is PackingPolicy.BINPACK,
         prefers=prefers,
@@ -197,7 +204,7 @@ def _phases(
 
 
 @lru_cache(maxsize=4096)
-def _phases_of(
+def _build_replica_limit_phases(
     replicas_wanted: int, *, is_packed: bool, prefers: bool, has_zones: bool
 ) -> tuple[_Phase, ...]:
     half = replicas_per_domain_max(replicas_wanted)
@@ -207,50 +214,57 @@ def _phases_of(
     return (first, *rest, _Phase())
 
 
-def _reserve(
-    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest, chosen: NDArray[np.intp]
+def _reserve_resources(
+    placement_state: PlacementState,
+    group: TaskGroup,
+    request: TaskRequest,
+    chosen: NDArray[np.intp],
 ) -> GroupPlacement:
     """Reserve resources and GPUs on the chosen rows."""
     rows: list[int] = chosen.tolist()
     if len(rows) == 1:
-        return _reserve_one(placement_state, group, ask, rows[0])
-    devices = [placement_state.device_of(ask, row) for row in rows] if ask.gpu is not None else []
+        return _reserve_for_one_task(placement_state, group, request, rows[0])
+    devices = (
+        [placement_state.device_of(request, row) for row in rows] if request.gpu is not None else []
+    )
     taken = tuple(
         (row, device) for row, indices in zip(rows, devices, strict=False) for device in indices
     )
     unique_rows, counts = np.unique(chosen, return_counts=True)
-    placement_state.take(group, ask, unique_rows.tolist(), counts.tolist(), taken)
+    placement_state.take(group, request, unique_rows.tolist(), counts.tolist(), taken)
     return GroupPlacement(rows, devices)
 
 
-def _reserve_one(
-    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest, row: int
+def _reserve_for_one_task(
+    placement_state: PlacementState, group: TaskGroup, request: TaskRequest, row: int
 ) -> GroupPlacement:
-    if ask.gpu is None:
-        placement_state.take(group, ask, [row], [1])
+    if request.gpu is None:
+        placement_state.take(group, request, [row], [1])
         return GroupPlacement([row], [])
-    devices = placement_state.device_of(ask, row)
-    placement_state.take(group, ask, [row], [1], tuple((row, device) for device in devices))
+    devices = placement_state.device_of(request, row)
+    placement_state.take(group, request, [row], [1], tuple((row, device) for device in devices))
     return GroupPlacement([row], [devices])
 
 
 def _choose_single_row(
-    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest, phase: _Phase
+    placement_state: PlacementState, group: TaskGroup, request: TaskRequest, phase: _Phase
 ) -> int | None:
     """Return the row for a single task; None if none is left within the limits of the phase."""
     if group.pinned_to is not None:
         row = placement_state.view.rows.get(group.pinned_to)
-        if row is None or ask.spec.placement.replicas_per_node_max:
+        if row is None or request.spec.placement.replicas_per_node_max:
             return None
-        return row if placement_state.ranks(ask)[row] < INFEASIBLE_RANK else None
-    return placement_state.first(ask, _full_rows(placement_state, group, ask, phase))
+        return row if placement_state.ranks(request)[row] < INFEASIBLE_RANK else None
+    return placement_state.first(
+        request, _rows_at_replica_limit(placement_state, group, request, phase)
+    )
 
 
-def _full_rows(
-    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest, phase: _Phase
+def _rows_at_replica_limit(
+    placement_state: PlacementState, group: TaskGroup, request: TaskRequest, phase: _Phase
 ) -> NDArray[np.intp] | None:
     """Return the rows that have the most replicas allowed on a node or in a zone; None: none."""
-    allowed = ask.spec.placement.replicas_per_node_max or UNLIMITED
+    allowed = request.spec.placement.replicas_per_node_max or UNLIMITED
     most = min(phase.node_most, allowed)
     zones = zone_codes(placement_state) if phase.zone_most < UNLIMITED else None
     if most == UNLIMITED or (
@@ -302,116 +316,128 @@ class _RowChooser:
         self,
         placement_state: PlacementState,
         group: TaskGroup,
-        ask: TaskRequest,
-        near: AffinityEffect | None,
+        request: TaskRequest,
+        affinity: AffinityEffect | None,
         phase: _Phase,
     ) -> None:
-        self._room = placement_state
-        self._ask = ask
+        self._placement_state = placement_state
+        self._request = request
         staying = _staying_replicas(placement_state, group)
-        self._own_rows = np.fromiter(staying.keys(), dtype=np.intp, count=len(staying))
-        self._own_counts = np.fromiter(staying.values(), dtype=np.int64, count=len(staying))
+        self._replica_rows = np.fromiter(staying.keys(), dtype=np.intp, count=len(staying))
+        self._replica_counts = np.fromiter(staying.values(), dtype=np.int64, count=len(staying))
         zones = zone_codes(placement_state) if group.replicas_wanted > 1 else None
-        self._caps = list(near.caps) if near is not None else []
+        self._domain_limits = list(affinity.caps) if affinity is not None else []
         if phase.zone_most < UNLIMITED and zones is not None:
-            self._caps.append(DomainLimit(zones, phase.zone_most))
+            self._domain_limits.append(DomainLimit(zones, phase.zone_most))
         is_last = phase.node_most == UNLIMITED and group.replicas_wanted > 1
-        self._levels = [np.arange(len(placement_state.view.nodes))] if is_last else []
-        self._levels += [zones] if phase.zone_most == UNLIMITED and zones is not None else []
-        self._levels += near.spreads if near is not None else ()
-        self._levels += spread_branches(placement_state, ask.spec.placement.spread_over)
-        self._is_stepwise = not all(
-            _refines(level, cap.codes) for cap in self._caps for level in self._levels
+        self._spread_levels = [np.arange(len(placement_state.view.nodes))] if is_last else []
+        self._spread_levels += [zones] if phase.zone_most == UNLIMITED and zones is not None else []
+        self._spread_levels += affinity.spreads if affinity is not None else ()
+        self._spread_levels += spread_branches(placement_state, request.spec.placement.spread_over)
+        self._must_choose_one_by_one = not all(
+            _is_subdivision_of(level, cap.codes)
+            for cap in self._domain_limits
+            for level in self._spread_levels
         )
-        self._is_stepwise |= len(self._caps) > 1
-        self._group, self._near = group, near
-        self._phase = phase
+        self._must_choose_one_by_one |= len(self._domain_limits) > 1
+        self._group, self._affinity = group, affinity
+        self._replica_limits = phase
 
-    def _find_rows(self, group: TaskGroup, near: AffinityEffect | None, look_at: int) -> None:
+    def _find_candidate_rows(
+        self, group: TaskGroup, affinity: AffinityEffect | None, look_at: int
+    ) -> None:
         """Set the rows that will do, in order, their ranks, and how many tasks each takes.
 
         Args:
             group: The group.
-            near: The effect of affinities.
-            look_at: Number of rows to examine, best ranks first; `_last_rank` is the last rank.
+            affinity: The effect of affinities.
+            look_at: Number of rows to examine, best ranks first, up to `_examined_rank_max`.
         """
-        room, ask = self._room, self._ask
-        ranks = room.ranks(ask)
+        state, request = self._placement_state, self._request
+        ranks = state.ranks(request)
         if group.pinned_to is None:
             rows = np.flatnonzero(ranks < INFEASIBLE_RANK)
         else:
-            row = room.view.rows.get(group.pinned_to)
+            row = state.view.rows.get(group.pinned_to)
             is_open = row is not None and ranks[row] < INFEASIBLE_RANK
             rows = np.array([row] if is_open else [], dtype=np.intp)
-        if near is not None:
-            rows = rows[near.allowed[rows]]
-        self._last_rank = INFEASIBLE_RANK
-        phase = self._phase
-        is_by_rank = near is None and not (self._levels or self._caps or phase.is_crowding)
+        if affinity is not None:
+            rows = rows[affinity.allowed[rows]]
+        self._examined_rank_max = INFEASIBLE_RANK
+        phase = self._replica_limits
+        is_by_rank = affinity is None and not (
+            self._spread_levels or self._domain_limits or phase.is_crowding
+        )
         if is_by_rank and len(rows) > look_at:
-            self._last_rank = int(np.partition(ranks[rows], look_at)[look_at])
-            rows = rows[ranks[rows] <= self._last_rank]
-        most = _fit_counts(room.board, ask, rows)
+            self._examined_rank_max = int(np.partition(ranks[rows], look_at)[look_at])
+            rows = rows[ranks[rows] <= self._examined_rank_max]
+        most = _fit_counts(state.board, request, rows)
         left = None
         if phase.node_most < UNLIMITED:
-            have = np.zeros(len(room.view.nodes), dtype=np.int64)
-            have[self._own_rows] = self._own_counts
+            have = np.zeros(len(state.view.nodes), dtype=np.int64)
+            have[self._replica_rows] = self._replica_counts
             most = np.minimum(most, phase.node_most - have[rows])
             left = (
                 replicas_per_node_target(group.replicas_wanted) - have[rows]
                 if phase.is_crowding
                 else None
             )
-        if ask.spec.placement.replicas_per_node_max:  # counts tasks that leave as well
-            have = np.zeros(len(room.view.nodes), dtype=np.int64)
-            for row, count in room.replicas[group.service].items():
+        if request.spec.placement.replicas_per_node_max:  # counts tasks that leave as well
+            have = np.zeros(len(state.view.nodes), dtype=np.int64)
+            for row, count in state.replicas[group.service].items():
                 have[row] = count
-            most = np.minimum(most, ask.spec.placement.replicas_per_node_max - have[rows])
-        if ask.ports:
-            most = np.minimum(most, port_capacity(room, ask)[rows])
+            most = np.minimum(most, request.spec.placement.replicas_per_node_max - have[rows])
+        if request.ports:
+            most = np.minimum(most, port_capacity(state, request)[rows])
         kept = most > 0
-        self._rows = rows[kept]
+        self._candidate_rows = rows[kept]
         self._fit_counts = most[kept]
-        self._ranks = ranks[self._rows]
-        self._share_left = None if left is None else left[kept]
-        if self._share_left is not None:
-            self._ranks = self._ranks + (_excess_replicas(self._share_left, 0) << CROWD_SHIFT)
-        if near is not None and near.cost is not None:
-            cost = np.minimum(near.cost[self._rows], COST_MAX)
+        self._ranks = ranks[self._candidate_rows]
+        self._replicas_left_to_target = None if left is None else left[kept]
+        if self._replicas_left_to_target is not None:
+            self._ranks = self._ranks + (
+                _excess_replicas(self._replicas_left_to_target, 0) << CROWD_SHIFT
+            )
+        if affinity is not None and affinity.cost is not None:
+            cost = np.minimum(affinity.cost[self._candidate_rows], COST_MAX)
             self._ranks = self._ranks + (cost << COST_SHIFT)
 
     def choose(self, count: int) -> NDArray[np.intp]:
         """Return the row of each of the first tasks, at most `count`, in order: intp[n]."""
         look_at = ROWS_MIN + count // TASKS_PER_EXAMINED_ROW
-        self._find_rows(self._group, self._near, look_at)
-        chosen = self._choose(count)
-        beyond = len(chosen) < count or self._highest_rank > self._last_rank
-        if self._last_rank == INFEASIBLE_RANK or not beyond:
+        self._find_candidate_rows(self._group, self._affinity, look_at)
+        chosen = self._choose_from_candidates(count)
+        beyond = len(chosen) < count or self._highest_chosen_rank > self._examined_rank_max
+        if self._examined_rank_max == INFEASIBLE_RANK or not beyond:
             return chosen
-        self._find_rows(self._group, self._near, len(self._room.view.nodes))
-        return self._choose(count)
+        self._find_candidate_rows(
+            self._group, self._affinity, len(self._placement_state.view.nodes)
+        )
+        return self._choose_from_candidates(count)
 
-    def _choose(self, count: int) -> NDArray[np.intp]:
-        self._highest_rank = 0
-        if not len(self._rows):
-            return self._rows
-        if not self._levels and not self._caps:
+    def _choose_from_candidates(self, count: int) -> NDArray[np.intp]:
+        self._highest_chosen_rank = 0
+        if not len(self._candidate_rows):
+            return self._candidate_rows
+        if not self._spread_levels and not self._domain_limits:
             if count == 1:
-                return self._rows[[self._ranks.argmin()]]
+                return self._candidate_rows[[self._ranks.argmin()]]
             if self._fit_counts.max() == 1:  # one task per node, so no look-ahead is needed
                 order = np.argsort(self._ranks, kind="stable")[:count]
-                self._highest_rank = int(self._ranks[order[-1]])
-                return self._rows[order]
-        if self._is_stepwise:
+                self._highest_chosen_rank = int(self._ranks[order[-1]])
+                return self._candidate_rows[order]
+        if self._must_choose_one_by_one:
             count = 1
         most = np.minimum(self._fit_counts, count)
         soon = (
-            most if self._share_left is None else np.minimum(most, np.maximum(self._share_left, 1))
+            most
+            if self._replicas_left_to_target is None
+            else np.minimum(most, np.maximum(self._replicas_left_to_target, 1))
         )
-        leaf = self._leaves()
-        if self._levels:
+        leaf = self._innermost_spread_domains()
+        if self._spread_levels:
             by_leaf = np.lexsort((self._ranks, leaf))
-            before = _sums_before(leaf[by_leaf], soon[by_leaf])
+            before = _exclusive_cumsum_by_group(leaf[by_leaf], soon[by_leaf])
         else:
             by_leaf = np.argsort(self._ranks, kind="stable")
             before = np.cumsum(soon[by_leaf]) - soon[by_leaf]
@@ -419,22 +445,22 @@ class _RowChooser:
         while True:
             is_seen = np.zeros(len(most), dtype=np.bool_)
             is_seen[by_leaf] = before < need
-            chosen, is_certain = self._choose_among(
+            chosen, is_certain = self._choose_from_examined_rows(
                 np.flatnonzero(is_seen), most, leaf, by_leaf, count
             )
             if is_certain or is_seen.all():
-                return self._rows[chosen]
+                return self._candidate_rows[chosen]
             need *= ROWS_GROWTH_FACTOR
 
-    def _leaves(self) -> NDArray[np.intp]:
+    def _innermost_spread_domains(self) -> NDArray[np.intp]:
         """Return a number for the innermost branch that each row is in: intp[n_rows]."""
-        leaf = np.zeros(len(self._rows), dtype=np.intp)
-        for codes in self._levels:
-            row_codes = codes[self._rows]
+        leaf = np.zeros(len(self._candidate_rows), dtype=np.intp)
+        for codes in self._spread_levels:
+            row_codes = codes[self._candidate_rows]
             leaf = np.unique(leaf * (int(row_codes.max()) + 1) + row_codes, return_inverse=True)[1]
         return leaf.astype(np.intp)
 
-    def _choose_among(
+    def _choose_from_examined_rows(
         self,
         seen: NDArray[np.intp],
         most: NDArray[np.int64],
@@ -451,34 +477,42 @@ class _RowChooser:
             by_leaf: Indices of all rows by leaf, rank and row.
             count: Tasks.
         """
-        owner, keys = _entries(
-            self._room.board, self._ask, self._rows, self._ranks, seen, most, self._share_left
+        owner, keys = _rank_successive_tasks(
+            self._placement_state.board,
+            self._request,
+            self._candidate_rows,
+            self._ranks,
+            seen,
+            most,
+            self._replicas_left_to_target,
         )
-        is_open, limit_rank, limit_row = _unexamined_bounds(seen, leaf, by_leaf, self._ranks)
+        is_open, limit_rank, limit_row = _best_unexamined_rank_by_domain(
+            seen, leaf, by_leaf, self._ranks
+        )
         entry_leaves = leaf[owner]
         is_safe = (keys < limit_rank[entry_leaves]) | (
             (keys == limit_rank[entry_leaves]) & (owner < limit_row[entry_leaves])
         )
         owner, keys = owner[is_safe], keys[is_safe]
         order = np.argsort(keys, kind="stable")
-        for codes in reversed(self._levels):
-            level = self._replicas_before(codes, owner[order])
+        for codes in reversed(self._spread_levels):
+            level = self._earlier_replicas_in_domain(codes, owner[order])
             order = order[np.argsort(level, kind="stable")]
-        for cap in self._caps:
-            order = order[self._replicas_before(cap.codes, owner[order]) < cap.most]
+        for cap in self._domain_limits:
+            order = order[self._earlier_replicas_in_domain(cap.codes, owner[order]) < cap.most]
         chosen = owner[order[:count]]
-        self._highest_rank = int(keys[order[len(chosen) - 1]]) if len(chosen) else 0
+        self._highest_chosen_rank = int(keys[order[len(chosen) - 1]]) if len(chosen) else 0
         if not is_open.any():
             return chosen, True
         if len(chosen) < count:
             return chosen, False
-        if not self._levels:
+        if not self._spread_levels:
             return chosen, True
         left = np.bincount(leaf[owner], minlength=len(is_open))
         used = np.bincount(leaf[chosen], minlength=len(is_open))
         return chosen, not bool((is_open & (used >= left)).any())
 
-    def _replicas_before(
+    def _earlier_replicas_in_domain(
         self, codes: NDArray[np.intp], owner: NDArray[np.intp]
     ) -> NDArray[np.int64]:
         """Return the number of replicas in each entry's branch before it: int64[n_entries].
@@ -490,43 +524,43 @@ class _RowChooser:
             owner: The row index of each entry, in order.
         """
         have = np.bincount(
-            codes[self._own_rows] + 1, self._own_counts, minlength=int(codes.max()) + 2
+            codes[self._replica_rows] + 1, self._replica_counts, minlength=int(codes.max()) + 2
         ).astype(np.int64)
-        entry_codes = codes[self._rows[owner]]
-        level: NDArray[np.int64] = _ranks_within(entry_codes) + have[entry_codes + 1]
+        entry_codes = codes[self._candidate_rows[owner]]
+        level: NDArray[np.int64] = _index_within_group(entry_codes) + have[entry_codes + 1]
         return np.where(entry_codes < 0, -1, level)
 
 
-def _refines(codes: NDArray[np.intp], other: NDArray[np.intp]) -> bool:
+def _is_subdivision_of(codes: NDArray[np.intp], other: NDArray[np.intp]) -> bool:
     """Return whether nodes with the same code always have the same other code."""
     pairs = np.unique(codes * (int(other.max(initial=0)) + 2) + other + 1)
     return len(pairs) == len(np.unique(codes))
 
 
 def _fit_counts(
-    board: CapacityBoard, ask: TaskRequest, rows: NDArray[np.intp]
+    board: CapacityBoard, request: TaskRequest, rows: NDArray[np.intp]
 ) -> NDArray[np.int64]:
     """Return how many tasks fit on each row: int64[n_rows]."""
     free = board.free[rows]
     most: NDArray[np.int64] = free[:, TASKS_COLUMN].copy()
-    for column in ask.columns:
+    for column in request.columns:
         if column != TASKS_COLUMN:
             have = free[:, column]
-            room = np.where(have == UNLIMITED, UNLIMITED, have // ask.amounts[column])
-            np.minimum(most, room, out=most)
-    if ask.gpu is not None:
-        devices = np.maximum(board.usable_devices(ask, rows), 0)
-        if ask.gpu.millis_per_gpu == GPU_MILLIS_WHOLE:
-            shares = (devices == GPU_MILLIS_WHOLE).sum(axis=1) // ask.gpu.count
+            state = np.where(have == UNLIMITED, UNLIMITED, have // request.amounts[column])
+            np.minimum(most, state, out=most)
+    if request.gpu is not None:
+        devices = np.maximum(board.usable_devices(request, rows), 0)
+        if request.gpu.millis_per_gpu == GPU_MILLIS_WHOLE:
+            shares = (devices == GPU_MILLIS_WHOLE).sum(axis=1) // request.gpu.count
         else:
-            shares = (devices // ask.gpu.millis_per_gpu).sum(axis=1)
+            shares = (devices // request.gpu.millis_per_gpu).sum(axis=1)
         np.minimum(most, shares, out=most)
     return most
 
 
-def _entries(
+def _rank_successive_tasks(
     board: CapacityBoard,
-    ask: TaskRequest,
+    request: TaskRequest,
     rows: NDArray[np.intp],
     ranks: NDArray[np.int64],
     seen: NDArray[np.intp],
@@ -542,13 +576,13 @@ def _entries(
     owner = np.repeat(seen, counts)
     starts = np.repeat(np.cumsum(counts) - counts, counts)
     number = np.arange(len(owner)) - starts
-    if ask.gpu is None:
-        steps = _steps_by_amounts(board, ask, rows, owner, number, counts)
+    if request.gpu is None:
+        steps = _score_successive_tasks(board, request, rows, owner, number, counts)
     else:
-        steps = _steps_by_devices(board, ask, rows[seen], counts)
+        steps = _score_successive_gpu_tasks(board, request, rows[seen], counts)
     first = ranks[owner]
-    low = np.where(number == 0, first & _LOW_BITS, steps << 1)
-    high = first & ~_LOW_BITS
+    low = np.where(number == 0, first & _SCORE_BITS_MASK, steps << 1)
+    high = first & ~_SCORE_BITS_MASK
     if left is None:
         segment = np.repeat(np.arange(len(seen)), counts) << PRICE_SHIFT
     else:  # each further replica beyond the share outweighs whatever came before it
@@ -566,9 +600,9 @@ def _excess_replicas(left: NDArray[np.int64], number: NDArray[np.int64] | int) -
     return crowd
 
 
-def _steps_by_amounts(
+def _score_successive_tasks(
     board: CapacityBoard,
-    ask: TaskRequest,
+    request: TaskRequest,
     rows: NDArray[np.intp],
     owner: NDArray[np.intp],
     number: NDArray[np.int64],
@@ -577,23 +611,23 @@ def _steps_by_amounts(
     """Return the steps of every entry after the first of its row; those of the first are 0."""
     steps = np.zeros(len(owner), dtype=np.int64)
     later = np.flatnonzero(number > 0)
-    scored = ask.amounts[board.scored]
+    scored = request.amounts[board.scored]
     for start in range(0, len(later), BLOCK_ROWS):
         block = later[start : start + BLOCK_ROWS]
         at = rows[owner[block]]
         taken = number[block][:, None]
-        if ask.policy is PackingPolicy.SPREAD:
-            steps[block] = board.spread_loss(ask, at, board.free[at] - taken * ask.amounts)
+        if request.policy is PackingPolicy.SPREAD:
+            steps[block] = board.spread_loss(request, at, board.free[at] - taken * request.amounts)
             continue
         devices = board.gpu_free[at]
-        room = board.room[at] - taken * scored
-        after = board.worth(at, room - scored, devices)
-        steps[block] = steps_lost(board.worth(at, room, devices), after)
+        state = board.room[at] - taken * scored
+        after = board.worth(at, state - scored, devices)
+        steps[block] = steps_lost(board.worth(at, state, devices), after)
     return steps
 
 
-def _steps_by_devices(
-    board: CapacityBoard, ask: TaskRequest, rows: NDArray[np.intp], counts: NDArray[np.int64]
+def _score_successive_gpu_tasks(
+    board: CapacityBoard, request: TaskRequest, rows: NDArray[np.intp], counts: NDArray[np.int64]
 ) -> NDArray[np.int64]:
     """Return the steps of every entry of these rows, task after task, as devices fill up."""
     starts = np.cumsum(counts) - counts
@@ -602,10 +636,10 @@ def _steps_by_devices(
     for number in range(int(counts.max(initial=0))):
         alive = np.flatnonzero(counts > number)
         at = rows[alive]
-        next_free = subtract_demand(free[alive], ask.amounts)
-        next_devices = board.devices_after(ask, at, devices[alive])
-        if ask.policy is PackingPolicy.SPREAD:
-            steps[starts[alive] + number] = board.spread_loss(ask, at, free[alive])
+        next_free = subtract_demand(free[alive], request.amounts)
+        next_devices = board.devices_after(request, at, devices[alive])
+        if request.policy is PackingPolicy.SPREAD:
+            steps[starts[alive] + number] = board.spread_loss(request, at, free[alive])
         else:
             before = board.worth(at, scoring_amounts(free[alive][:, board.scored]), devices[alive])
             after = board.worth(at, scoring_amounts(next_free[:, board.scored]), next_devices)
@@ -614,7 +648,7 @@ def _steps_by_devices(
     return steps
 
 
-def _unexamined_bounds(
+def _best_unexamined_rank_by_domain(
     seen: NDArray[np.intp],
     leaf: NDArray[np.intp],
     by_leaf: NDArray[np.intp],
@@ -635,7 +669,9 @@ def _unexamined_bounds(
     return limit_rank < np.iinfo(np.int64).max, limit_rank, limit_row
 
 
-def _sums_before(leaf: NDArray[np.intp], most: NDArray[np.int64]) -> NDArray[np.int64]:
+def _exclusive_cumsum_by_group(
+    leaf: NDArray[np.intp], most: NDArray[np.int64]
+) -> NDArray[np.int64]:
     """Return, for rows sorted by leaf, the tasks that earlier rows of the leaf take."""
     before: NDArray[np.int64] = np.cumsum(most) - most
     if not len(leaf):
@@ -646,9 +682,9 @@ def _sums_before(leaf: NDArray[np.intp], most: NDArray[np.int64]) -> NDArray[np.
     return result
 
 
-def _ranks_within(codes: NDArray[np.intp]) -> NDArray[np.int64]:
+def _index_within_group(codes: NDArray[np.intp]) -> NDArray[np.int64]:
     """Return the number of equal codes before each one: int64[n]."""
     order = np.argsort(codes, kind="stable")
     result = np.empty(len(codes), dtype=np.int64)
-    result[order] = _sums_before(codes[order], np.ones(len(codes), dtype=np.int64))
+    result[order] = _exclusive_cumsum_by_group(codes[order], np.ones(len(codes), dtype=np.int64))
     return result

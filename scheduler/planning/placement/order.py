@@ -20,8 +20,8 @@ __all__ = ["placement_order"]
 AFFINITY_DEPTH_MAX: Final = 16
 """Limit of the length of a chain of affinities that is followed."""
 
-_Key: TypeAlias = tuple[int, int, float]
-_Position: TypeAlias = tuple[_Key, int]
+_SortKey: TypeAlias = tuple[int, int, float]
+_SortPosition: TypeAlias = tuple[_SortKey, int]
 
 
 def placement_order(view: ClusterView, groups: Sequence[TaskGroup]) -> list[int]:
@@ -33,36 +33,36 @@ def placement_order(view: ClusterView, groups: Sequence[TaskGroup]) -> list[int]
     """
     if len(groups) <= 1:
         return list(range(len(groups)))
-    depths = _affinity_depths(groups)
+    depths = _affinity_chain_depths(groups)
     average = _average_capacity(view)
-    keys: list[_Key] = [
+    keys: list[_SortKey] = [
         (
             -group.spec.dray.priority,
             depths.get(group.service, 0),
-            -_relative_size(view, group, average),
+            -_task_size_relative_to_node(view, group, average),
         )
         for group in groups
     ]
     positions = list(zip(keys, range(len(groups)), strict=True))
-    colocated = _group_by_name(
+    colocated = _share_position_by_name(
         positions, ["" if g.household is None else g.household.name for g in groups]
     )
-    in_gang = _group_by_name(colocated, [group.gang for group in groups])
+    in_gang = _share_position_by_name(colocated, [group.gang for group in groups])
     return sorted(
         range(len(groups)), key=lambda index: (in_gang[index], colocated[index], positions[index])
     )
 
 
-def _group_by_name(places: list[_Position], names: list[str]) -> list[_Position]:
+def _share_position_by_name(places: list[_SortPosition], names: list[str]) -> list[_SortPosition]:
     """Give all entries with the same non-empty name the position of the first of them."""
-    first: dict[str, _Position] = {}
+    first: dict[str, _SortPosition] = {}
     for place, name in zip(places, names, strict=True):
         if name:
             first[name] = min(first.get(name, place), place)
     return [first.get(name, place) for place, name in zip(places, names, strict=True)]
 
 
-def _affinity_depths(groups: Sequence[TaskGroup]) -> dict[ServiceKey, int]:
+def _affinity_chain_depths(groups: Sequence[TaskGroup]) -> dict[ServiceKey, int]:
     """Return the length of the chain of services that each must be near to; a cycle is cut."""
     wanted = {group.service: _affinity_targets(group) for group in groups}
     chained = {service: targets & wanted.keys() - {service} for service, targets in wanted.items()}
@@ -110,7 +110,9 @@ def _average_capacity(view: ClusterView) -> NDArray[np.float64]:
     return average
 
 
-def _relative_size(view: ClusterView, group: TaskGroup, average: NDArray[np.float64]) -> float:
+def _task_size_relative_to_node(
+    view: ClusterView, group: TaskGroup, average: NDArray[np.float64]
+) -> float:
     """Return the size of a task: its largest share of an average node, and GPUs above all else."""
     reservations = group.spec.task.reservations
     share = float((reservation_row(reservations, view.resources) / average).max())

@@ -5,8 +5,7 @@ as tasks are placed. For each kind of task it keeps one integer per node, its *r
 better). From the high bits down, a rank holds the price, the bin-packing score, and whether the
 node is unused; it is `INFEASIBLE_RANK` where the task does not fit. A rank depends only on its own
 node, so only changed nodes are ranked again. Service-specific terms are added above the price while
-a group is
-placed: the node's excess replicas, and the service's preferences.
+a group is placed: the node's excess replicas, and the service's preferences.
 """
 
 from __future__ import annotations
@@ -97,7 +96,7 @@ SPREAD_STEPS: Final = 2**20
 NEW_TASKS_DIVISOR: Final = 8
 """A round with at most 1/N as many new tasks as running ones scores by the running task mix."""
 
-_BOARD_KEY: Final = "board"  # key of a board's columns in the lineage
+_CAPACITY_CACHE_KEY: Final = "board"  # key of the capacity columns in the view cache
 _Key = TypeVar("_Key", bound=Hashable)
 
 
@@ -106,18 +105,18 @@ class Counts(Generic[_Key]):
 
     def __init__(self, base: Mapping[_Key, NodeCounts], rows: Mapping[NodeId, int]) -> None:
         """Begin with the view's counts."""
-        self._base = base
+        self._initial_counts = base
         self._rows = rows
         self._counts: dict[_Key, dict[int, int]] = {}
-        self._deferred: dict[_Key, list[tuple[int, int]]] = {}  # added on first use
+        self._deferred_additions: dict[_Key, list[tuple[int, int]]] = {}  # added on first use
 
     def __getitem__(self, key: _Key) -> dict[int, int]:
         """Return the counts by row; zero counts are absent."""
         counts = self._counts.get(key)
         if counts is None:
-            by_node = self._base.get(key, {})
+            by_node = self._initial_counts.get(key, {})
             counts = self._counts[key] = {self._rows[node_id]: n for node_id, n in by_node.items()}
-            for row, count in self._deferred.pop(key, ()):
+            for row, count in self._deferred_additions.pop(key, ()):
                 self.add(key, row, count)
         return counts
 
@@ -125,18 +124,18 @@ class Counts(Generic[_Key]):
         """Return an upper bound of the counts of a key on any row."""
         if key in self._counts:
             return max(self._counts[key].values(), default=0)
-        added = sum(max(count, 0) for _, count in self._deferred.get(key, ()))
-        return max(self._base.get(key, {}).values(), default=0) + added
+        added = sum(max(count, 0) for _, count in self._deferred_additions.get(key, ()))
+        return max(self._initial_counts.get(key, {}).values(), default=0) + added
 
     def known(self) -> Iterable[_Key]:
         """Return all keys that have or had a count, in no order."""
-        return self._base.keys() | self._counts.keys() | self._deferred.keys()
+        return self._initial_counts.keys() | self._counts.keys() | self._deferred_additions.keys()
 
     def add(self, key: _Key, row: int, count: int) -> None:
         """Add to a count."""
         counts = self._counts.get(key)
         if counts is None:
-            self._deferred.setdefault(key, []).append((row, count))
+            self._deferred_additions.setdefault(key, []).append((row, count))
             return
         counts[row] = counts.get(row, 0) + count
         if not counts[row]:
@@ -187,7 +186,7 @@ class NodeRanking:
 
     def __init__(
         self,
-        ask: TaskRequest,
+        request: TaskRequest,
         scored: NDArray[np.intp],
         allowed: NDArray[np.bool_],
         ranks: NDArray[np.int64],
@@ -195,8 +194,8 @@ class NodeRanking:
         is_stale: NDArray[np.bool_],
     ) -> None:
         """Keep the columns; they are changed in place."""
-        self.ask = ask
-        self.scored = ask.amounts[scored].astype(np.float64)
+        self.ask = request
+        self.scored = request.amounts[scored].astype(np.float64)
         self.allowed = allowed
         self.ranks = ranks
         self.after = after
@@ -237,8 +236,8 @@ class CapacityBoard:
         """
         self.scored = scoring.columns
         self._view = view
-        self._mix = scoring.mix
-        self._model = (
+        self._task_mix = scoring.mix
+        self._gpu_model_by_node = (
             np.minimum(view.gpu_model[:, 0], GPU_MODELS_MAX) if view.gpu_model.size else None
         )
         if kept is None:
@@ -265,43 +264,45 @@ class CapacityBoard:
         self.gpu_free[rows] = view.gpu_free[rows]
         self.amounts(rows)
 
-    def fits(self, ask: TaskRequest, rows: NDArray[np.intp]) -> NDArray[np.bool_]:
+    def fits(self, request: TaskRequest, rows: NDArray[np.intp]) -> NDArray[np.bool_]:
         """Return the rows with room for one more task: bool[n_rows]."""
-        fits: NDArray[np.bool_] = np.logical_and.reduce(self.free[rows] >= ask.floor, axis=1)
-        if ask.gpu is not None:
-            devices = self.usable_devices(ask, rows)
-            fits &= devices_fit(devices, ask.gpu.count, ask.gpu.millis_per_gpu)
+        fits: NDArray[np.bool_] = np.logical_and.reduce(self.free[rows] >= request.floor, axis=1)
+        if request.gpu is not None:
+            devices = self.usable_devices(request, rows)
+            fits &= devices_fit(devices, request.gpu.count, request.gpu.millis_per_gpu)
         return fits
 
-    def usable_devices(self, ask: TaskRequest, rows: NDArray[np.intp] | slice) -> NDArray[np.int64]:
+    def usable_devices(
+        self, request: TaskRequest, rows: NDArray[np.intp] | slice
+    ) -> NDArray[np.int64]:
         """Return the free part of usable devices, -1 for others: int64[n_rows, n_devices]."""
         devices = self.gpu_free[rows]
-        if ask.model_ok is None or not devices.size:
+        if request.model_ok is None or not devices.size:
             return devices
-        return np.where(ask.model_ok[self._view.gpu_model[rows]], devices, -1)
+        return np.where(request.model_ok[self._view.gpu_model[rows]], devices, -1)
 
     def rank(self, kind: NodeRanking, rows: NDArray[np.intp]) -> None:
         """Compute the ranks of some rows for a kind of task."""
         kind.is_stale[rows] = False
         fits = self.fits(kind.ask, rows)
         fits &= kind.allowed[rows]
-        if len(rows) <= FEW_ROWS and (kind.ask.gpu is None or self._model is not None):
-            kind.ranks[rows] = np.where(fits, self._ranks(kind, rows), INFEASIBLE_RANK)
+        if len(rows) <= FEW_ROWS and (kind.ask.gpu is None or self._gpu_model_by_node is not None):
+            kind.ranks[rows] = np.where(fits, self._compute_ranks(kind, rows), INFEASIBLE_RANK)
             return
         kind.ranks[rows] = INFEASIBLE_RANK
         if fits.any():
-            kind.ranks[rows[fits]] = self._ranks(kind, rows[fits])
+            kind.ranks[rows[fits]] = self._compute_ranks(kind, rows[fits])
 
-    def _ranks(self, kind: NodeRanking, rows: NDArray[np.intp]) -> NDArray[np.int64]:
+    def _compute_ranks(self, kind: NodeRanking, rows: NDArray[np.intp]) -> NDArray[np.int64]:
         """Return the rank of each row; it is only valid where the task fits."""
-        ask = kind.ask
-        if ask.policy is PackingPolicy.SPREAD:
-            return (self.spread_loss(ask, rows, self.free[rows]) << 1) | (self.low[rows] & 1)
+        request = kind.ask
+        if request.policy is PackingPolicy.SPREAD:
+            return (self.spread_loss(request, rows, self.free[rows]) << 1) | (self.low[rows] & 1)
         if self.has_unknown:
             self._compute_missing_values()
-        room = self.room[rows]
-        room -= kind.scored
-        after = self.worth(rows, room, self.devices_after(ask, rows, self.gpu_free[rows]))
+        state = self.room[rows]
+        state -= kind.scored
+        after = self.worth(rows, state, self.devices_after(request, rows, self.gpu_free[rows]))
         kind.after[rows] = after
         return (steps_lost(self.values[rows], after) << 1) | self.low[rows]
 
@@ -323,10 +324,10 @@ class CapacityBoard:
         self.low[rows] = (self.low[rows] & -2) | is_unused
 
     def spread_loss(
-        self, ask: TaskRequest, rows: NDArray[np.intp], free: NDArray[np.int64]
+        self, request: TaskRequest, rows: NDArray[np.intp], free: NDArray[np.int64]
     ) -> NDArray[np.int64]:
         """Return the loss for the policy SPREAD: lower the more CPU and memory would be left."""
-        left = free[:, :2].astype(np.float64) - ask.amounts[:2]
+        left = free[:, :2].astype(np.float64) - request.amounts[:2]
         share = (left / np.maximum(self._view.capacity[rows, :2], 1)).sum(axis=1)
         steps: NDArray[np.int64] = np.clip((2 - share) * SPREAD_STEPS, 0, STEPS_MAX).astype(
             np.int64
@@ -334,29 +335,31 @@ class CapacityBoard:
         return steps
 
     def worth(
-        self, rows: NDArray[np.intp], room: NDArray[np.float64], devices: NDArray[np.int64]
+        self, rows: NDArray[np.intp], state: NDArray[np.float64], devices: NDArray[np.int64]
     ) -> NDArray[np.float64]:
         """Return the value of given free amounts on these rows: float64[n_rows].
 
         Args:
             rows: The rows, for the models of their GPUs.
-            room: float64[n_rows, n_scored].
+            state: float64[n_rows, n_scored].
             devices: int64[n_rows, n_devices].
         """
-        models = rows if self._model is None else self._model[rows]  # not used without GPUs
-        return capacity_value(room, devices, models, self._mix)
+        models = (
+            rows if self._gpu_model_by_node is None else self._gpu_model_by_node[rows]
+        )  # not used without GPUs
+        return capacity_value(state, devices, models, self._task_mix)
 
     def devices_after(
-        self, ask: TaskRequest, rows: NDArray[np.intp], devices: NDArray[np.int64]
+        self, request: TaskRequest, rows: NDArray[np.intp], devices: NDArray[np.int64]
     ) -> NDArray[np.int64]:
         """Return the free parts of the devices after each row has taken a task that fits."""
-        if ask.gpu is None:
+        if request.gpu is None:
             return devices
         usable = devices
-        if ask.model_ok is not None:
-            usable = np.where(ask.model_ok[self._view.gpu_model[rows]], devices, -1)
-        after = devices_after(usable, ask.gpu.count, ask.gpu.millis_per_gpu)
-        return after if ask.model_ok is None else np.where(usable >= 0, after, devices)
+        if request.model_ok is not None:
+            usable = np.where(request.model_ok[self._view.gpu_model[rows]], devices, -1)
+        after = devices_after(usable, request.gpu.count, request.gpu.millis_per_gpu)
+        return after if request.model_ok is None else np.where(usable >= 0, after, devices)
 
 
 def devices_fit(devices: NDArray[np.int64], count: int, millis: int) -> NDArray[np.bool_]:
@@ -387,8 +390,10 @@ class PlacementState:
             groups: The groups to be placed, for the mix.
         """
         self.view = view
-        scoring, self._is_shared = _scoring(view, groups)
-        kept = view.lineage.take(_BOARD_KEY, view.position) if self._is_shared else None
+        scoring, self._uses_view_cache = _choose_scoring_inputs(view, groups)
+        kept = (
+            view.lineage.take(_CAPACITY_CACHE_KEY, view.position) if self._uses_view_cache else None
+        )
         self.board = CapacityBoard(view, scoring, kept)
         self.replicas = Counts(view.replicas, view.rows)
         self.ports = Counts[PortUse](view.ports, view.rows)
@@ -397,42 +402,42 @@ class PlacementState:
         self.takes: list[Allocation] = []
         self.evicted: dict[tuple[int, ServiceKey], int] = {}
         self._changed_rows: list[int] = []
-        self._ranked: dict[Hashable, NodeRanking] = {}
-        self._known: dict[int, NodeRanking] = {}  # by identity of the asks kept below
-        self._asks: dict[Hashable, TaskRequest] = {}
+        self._ranking_by_key: dict[Hashable, NodeRanking] = {}
+        self._ranking_by_request_id: dict[int, NodeRanking] = {}  # for the requests cached below
+        self._request_by_spec: dict[Hashable, TaskRequest] = {}
 
     def ask(self, group: TaskGroup) -> TaskRequest:
-        """Return the requests of a group, computed once per lineage."""
+        """Return the requests of a group's tasks, cached across views."""
         key = (id(group.spec), group.project_policy)
-        request = self._asks.get(key)
-        if request is None:  # the ask keeps the specification alive, so its id is not reused
+        request = self._request_by_spec.get(key)
+        if request is None:  # the request keeps the spec alive, so its id is not reused
             request = self.view.lineage.asks.get(key)
             if request is None:
                 request = build_request(self.view, group.spec, group.project_policy)
                 self.view.lineage.cache_request(key, request)
-            self._asks[key] = request
+            self._request_by_spec[key] = request
         return request
 
-    def fixed(self, ask: TaskRequest) -> AttributeMasks:
+    def fixed(self, request: TaskRequest) -> AttributeMasks:
         """Return the conditions on nodes' attributes."""
-        return attribute_masks(self.view.attributes, ask)
+        return attribute_masks(self.view.attributes, request)
 
-    def ranks(self, ask: TaskRequest) -> NDArray[np.int64]:
+    def ranks(self, request: TaskRequest) -> NDArray[np.int64]:
         """Return the rank of every node for one more task: int64[n_nodes]. Not to be changed."""
-        kind = self._ranking_for(ask)
+        kind = self._ranking_for(request)
         rows = np.flatnonzero(kind.is_stale)
         if len(rows):
             self.board.rank(kind, rows)
         return kind.ranks
 
-    def first(self, ask: TaskRequest, barred: NDArray[np.intp] | None = None) -> int | None:
+    def first(self, request: TaskRequest, barred: NDArray[np.intp] | None = None) -> int | None:
         """Return the row with the lowest rank for one more task; None: there is none.
 
         Args:
-            ask: The task.
+            request: The task.
             barred: Excluded rows, or None.
         """
-        kind = self._ranking_for(ask)
+        kind = self._ranking_for(request)
         if barred is None:
             return self._best_row(kind)
         ranks, is_stale = kind.ranks[barred], kind.is_stale[barred]
@@ -448,9 +453,9 @@ class PlacementState:
         return mask
 
     @contextmanager
-    def only(self, ask: TaskRequest, allowed: NDArray[np.bool_]) -> Iterator[None]:
+    def only(self, request: TaskRequest, allowed: NDArray[np.bool_]) -> Iterator[None]:
         """Temporarily restrict a kind of task to the allowed nodes: bool[n_nodes]."""
-        kind = self._ranking_for(ask)
+        kind = self._ranking_for(request)
         barred = np.flatnonzero(~allowed)
         ranks, is_stale = kind.ranks[barred], kind.is_stale[barred]
         kind.ranks[barred], kind.is_stale[barred] = INFEASIBLE_RANK, False
@@ -475,51 +480,51 @@ class PlacementState:
             row = int(kind.ranks.argmin())
         return row if kind.ranks[row] < INFEASIBLE_RANK else None
 
-    def _ranking_for(self, ask: TaskRequest) -> NodeRanking:
+    def _ranking_for(self, request: TaskRequest) -> NodeRanking:
         """Return the ranks of a kind of task, with those of changed rows marked as stale."""
-        ranking = self._known.get(id(ask))
+        ranking = self._ranking_by_request_id.get(id(request))
         if ranking is None:
-            ranking = self._ranked.get(ask.key) or self._initial_ranking(ask)
-            self._ranked[ask.key] = self._known[id(ask)] = ranking
+            ranking = self._ranking_by_key.get(request.key) or self._initial_ranking(request)
+            self._ranking_by_key[request.key] = self._ranking_by_request_id[id(request)] = ranking
         if ranking.seen < len(self._changed_rows):
             ranking.invalidate(np.array(self._changed_rows[ranking.seen :], dtype=np.intp))
             ranking.seen = len(self._changed_rows)
         return ranking
 
-    def _initial_ranking(self, ask: TaskRequest) -> NodeRanking:
-        """Return the ranks at the start, from the lineage if it has them."""
+    def _initial_ranking(self, request: TaskRequest) -> NodeRanking:
+        """Return the ranks at the start, from the view cache if it has them."""
         view, board = self.view, self.board
-        allowed = self.fixed(ask).all & view.accepts_new
-        taken = view.lineage.take(ask.key, view.position) if self._is_shared else None
+        allowed = self.fixed(request).all & view.accepts_new
+        taken = view.lineage.take(request.key, view.position) if self._uses_view_cache else None
         if taken is not None:
             kept, rows = taken
-            ranking = NodeRanking(ask, board.scored, allowed, *kept.columns)
+            ranking = NodeRanking(request, board.scored, allowed, *kept.columns)
             ranking.invalidate(rows)
             return ranking
         n_nodes = len(view.nodes)
         ranks = np.full(n_nodes, INFEASIBLE_RANK, dtype=np.int64)
         unknown, stale = np.full(n_nodes, np.nan), np.ones(n_nodes, dtype=np.bool_)
-        return NodeRanking(ask, board.scored, allowed, ranks, unknown, stale)
+        return NodeRanking(request, board.scored, allowed, ranks, unknown, stale)
 
     def keep(self) -> None:
         """Cache the computed columns for later placements on this view or one derived from it.
 
         This object must not be used afterwards.
         """
-        if not self._is_shared:
+        if not self._uses_view_cache:
             return
         lineage, position = self.view.lineage, self.view.position
         changed = np.array(sorted(set(self._changed_rows)), dtype=np.intp)
-        for key, kind in self._ranked.items():
+        for key, kind in self._ranking_by_key.items():
             kind.invalidate(changed)  # the view does not contain the placed tasks
             lineage.keep(key, CachedColumns((kind.ranks, kind.after, kind.is_stale), position))
         self.board.reset(self.view, changed)
-        lineage.keep(_BOARD_KEY, CachedColumns(self.board.columns, position))
+        lineage.keep(_CAPACITY_CACHE_KEY, CachedColumns(self.board.columns, position))
 
     def take(
         self,
         group: TaskGroup,
-        ask: TaskRequest,
+        request: TaskRequest,
         rows: list[int],
         counts: list[int],
         devices: tuple[tuple[int, int], ...] = (),
@@ -528,33 +533,33 @@ class PlacementState:
 
         Args:
             group: The group.
-            ask: The requests of each task.
+            request: The requests of each task.
             rows: The rows, each once.
             counts: Number of tasks on each.
             devices: Row and device of every share of a GPU; already subtracted.
         """
-        take = Allocation(group.service, ask, rows, counts, devices)
-        self.takes.append(take)
+        allocation = Allocation(group.service, request, rows, counts, devices)
+        self.takes.append(allocation)
         self.services[group.service] = group.spec
-        if ask.rules and has_required_anti_affinity(group.spec):
+        if request.rules and has_required_anti_affinity(group.spec):
             self.repellers[group.service] = group.spec
         if len(rows) == 1 and counts[0] == 1:
-            self._subtract_one(take, rows[0])
+            self._apply_single_task_allocation(allocation, rows[0])
         else:
-            self._count(take, 1)
+            self._apply_allocation(allocation, 1)
 
     def take_back(self, mark: int) -> None:
         """Undo all placements after the first `mark` entries of `takes`."""
         while len(self.takes) > mark:
-            take = self.takes.pop()
-            for row, device in take.devices:
-                assert take.ask.gpu is not None
-                self.board.gpu_free[row, device] += take.ask.gpu.millis_per_gpu
-            self._count(take, -1)
+            allocation = self.takes.pop()
+            for row, device in allocation.devices:
+                assert allocation.ask.gpu is not None
+                self.board.gpu_free[row, device] += allocation.ask.gpu.millis_per_gpu
+            self._apply_allocation(allocation, -1)
 
     def release(self, group: TaskGroup, row: int) -> None:
         """Free the resources of one running task of a group on a node, except its GPUs."""
-        self._count(Allocation(group.service, self.ask(group), [row], [1], ()), -1)
+        self._apply_allocation(Allocation(group.service, self.ask(group), [row], [1], ()), -1)
 
     def withhold(self, row: int, free: NDArray[np.int64], devices: NDArray[np.int64]) -> None:
         """Limit the free amounts of a node to these.
@@ -569,68 +574,68 @@ class PlacementState:
         self.board.amounts(np.array([row], dtype=np.intp))
         self._changed_rows.append(row)
 
-    def _subtract_one(self, take: Allocation, row: int) -> None:
+    def _apply_single_task_allocation(self, allocation: Allocation, row: int) -> None:
         """Subtract one task, using the value that its ranking has computed."""
-        board, ask = self.board, take.ask
+        board, request = self.board, allocation.ask
         free = board.free
-        for column in ask.columns:
+        for column in request.columns:
             have = free[row, column]
             if have != UNLIMITED:
-                free[row, column] = have - ask.amounts[column]
-        kind = self._known[id(ask)]
-        room = board.room[row]
-        room -= kind.scored
+                free[row, column] = have - request.amounts[column]
+        kind = self._ranking_by_request_id[id(request)]
+        state = board.room[row]
+        state -= kind.scored
         board.values[row] = after = kind.after[row]
         board.has_unknown |= bool(after != after)
         board.low[row] &= -2
         self._changed_rows.append(row)
-        self.replicas.add(take.service, row, 1)
-        for use in ask.ports:
+        self.replicas.add(allocation.service, row, 1)
+        for use in request.ports:
             self.ports.add(use, row, 1)
 
-    def _count(self, take: Allocation, sign: int) -> None:
-        board, ask = self.board, take.ask
-        rows = np.array(take.rows, dtype=np.intp)
-        taken = np.array(take.counts, dtype=np.int64)[:, None] * (ask.amounts * sign)
+    def _apply_allocation(self, allocation: Allocation, sign: int) -> None:
+        board, request = self.board, allocation.ask
+        rows = np.array(allocation.rows, dtype=np.intp)
+        taken = np.array(allocation.counts, dtype=np.int64)[:, None] * (request.amounts * sign)
         board.free[rows] = subtract_demand(board.free[rows], taken)
         board.amounts(rows)
-        self._changed_rows += take.rows
-        for row, count in zip(take.rows, take.counts, strict=True):
-            self.replicas.add(take.service, row, count * sign)
-            for use in ask.ports:
+        self._changed_rows += allocation.rows
+        for row, count in zip(allocation.rows, allocation.counts, strict=True):
+            self.replicas.add(allocation.service, row, count * sign)
+            for use in request.ports:
                 self.ports.add(use, row, count * sign)
 
-    def device_of(self, ask: TaskRequest, row: int) -> list[int]:
+    def device_of(self, request: TaskRequest, row: int) -> list[int]:
         """Choose the devices of one more task on a node where it fits, and subtract them."""
-        if ask.gpu is None:
+        if request.gpu is None:
             return []
         rows = np.array([row], dtype=np.intp)
-        chosen = device_for(self.board.usable_devices(ask, rows)[0], ask.demand).tolist()
-        self.board.gpu_free[row, chosen] -= ask.gpu.millis_per_gpu
+        chosen = device_for(self.board.usable_devices(request, rows)[0], request.demand).tolist()
+        self.board.gpu_free[row, chosen] -= request.gpu.millis_per_gpu
         return list(chosen)
 
 
 # ---- the mix -------------------------------------------------------------------------------------
 
 
-def _scoring(view: ClusterView, groups: Iterable[TaskGroup]) -> tuple[Scoring, bool]:
-    """Return the mix to score by, and whether it is that of the view's lineage."""
+def _choose_scoring_inputs(view: ClusterView, groups: Iterable[TaskGroup]) -> tuple[Scoring, bool]:
+    """Return the task mix to score by, and whether it is the one in the view cache."""
     arriving: dict[TaskKind, int] = {}
     for group in groups:
         kind = kind_of(group.spec.task.reservations)
         arriving[kind] = arriving.get(kind, 0) + len(group.slots)
     if sum(arriving.values()) * NEW_TASKS_DIVISOR <= view.tasks:
         if view.lineage.scoring is None:
-            view.lineage.scoring = _make_scoring(view, view.kinds)
+            view.lineage.scoring = _build_scoring_inputs(view, view.kinds)
         kept: Scoring = view.lineage.scoring
         return kept, True
     kinds = dict(view.kinds)
     for kind, count in arriving.items():
         kinds[kind] = kinds.get(kind, 0) + count
-    return _make_scoring(view, kinds), False
+    return _build_scoring_inputs(view, kinds), False
 
 
-def _make_scoring(view: ClusterView, kinds: Mapping[TaskKind, int]) -> Scoring:
+def _build_scoring_inputs(view: ClusterView, kinds: Mapping[TaskKind, int]) -> Scoring:
     """Return the mix of these kinds; their order does not matter."""
     ordered = sorted(kinds.items(), key=lambda item: (-item[1], repr(item[0])))
     amounts = np.array([kind_row(kind, view.resources) for kind, _ in ordered], dtype=np.int64)

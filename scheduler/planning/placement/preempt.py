@@ -70,8 +70,8 @@ class _Victims:
     devices: NDArray[np.int64]
 
 
-_Chosen: TypeAlias = tuple[tuple[_Victims, int], ...]
-_Option: TypeAlias = tuple[_Cost, _Chosen]
+_ChosenVictims: TypeAlias = tuple[tuple[_Victims, int], ...]
+_PreemptionOption: TypeAlias = tuple[_Cost, _ChosenVictims]
 
 
 def plan_evictions(
@@ -81,15 +81,16 @@ def plan_evictions(
 
     The resources that the slots need are withheld from tasks placed later in the round.
     """
-    ask = placement_state.ask(group)
+    request = placement_state.ask(group)
     open_rows = np.ones(len(placement_state.view.nodes), dtype=np.bool_)
-    for reason, mask in condition_masks(placement_state, group, ask):
+    for reason, mask in condition_masks(placement_state, group, request):
         if reason not in _PREEMPTIBLE_REASONS:
             open_rows &= mask
     options = [
         option
-        for row in sorted(_candidates(placement_state, group))
-        if open_rows[row] and (option := _best_option(placement_state, group, ask, row)) is not None
+        for row in sorted(_rows_with_evictable_tasks(placement_state, group))
+        if open_rows[row]
+        and (option := _cheapest_preemption(placement_state, group, request, row)) is not None
     ]
     heapq.heapify(options)
     planned: list[Eviction] = []
@@ -103,15 +104,17 @@ def plan_evictions(
         planned += [
             Eviction(slot, node_id, victims.service, n * victims.tasks) for victims, n in chosen
         ]
-        _reserve_for_preemptor(placement_state, ask, row, chosen)
-        if not most and not ask.rules and not ask.ports:  # otherwise only one per node is safe
-            again = _best_option(placement_state, group, ask, row)
+        _reserve_for_preemptor(placement_state, request, row, chosen)
+        if (
+            not most and not request.rules and not request.ports
+        ):  # otherwise only one per node is safe
+            again = _cheapest_preemption(placement_state, group, request, row)
             if again is not None:
                 heapq.heappush(options, again)
     return planned
 
 
-def _candidates(placement_state: PlacementState, group: TaskGroup) -> set[int]:
+def _rows_with_evictable_tasks(placement_state: PlacementState, group: TaskGroup) -> set[int]:
     """Return the rows with tasks that may be displaced."""
     view = placement_state.view
     rows: set[int] = set()
@@ -121,37 +124,41 @@ def _candidates(placement_state: PlacementState, group: TaskGroup) -> set[int]:
     return rows
 
 
-def _victims(placement_state: PlacementState, group: TaskGroup, row: int) -> Iterator[_Victims]:
+def _evictable_tasks(
+    placement_state: PlacementState, group: TaskGroup, row: int
+) -> Iterator[_Victims]:
     """Yield the tasks that may be evicted from a node."""
     view = placement_state.view
     node = view.nodes[row]
-    for share in node.running:
-        if share.spec is None or not _may_preempt(
-            placement_state, group, share.spec, share.service
+    for tasks in node.running:
+        if tasks.spec is None or not _may_preempt(
+            placement_state, group, tasks.spec, tasks.service
         ):
             continue
-        ended = share.ending + placement_state.evicted.get((row, share.service), 0)
-        amounts = reservation_row(share.reservations, view.resources)
-        priority = share.spec.dray.priority
-        if share.reservations.gpu is None:
+        ended = tasks.ending + placement_state.evicted.get((row, tasks.service), 0)
+        amounts = reservation_row(tasks.reservations, view.resources)
+        priority = tasks.spec.dray.priority
+        if tasks.reservations.gpu is None:
             none = np.zeros(view.gpu_free.shape[1], dtype=np.int64)
-            if share.count > ended:
-                yield _Victims(share.service, priority, share.count - ended, 1, amounts, none)
+            if tasks.count > ended:
+                yield _Victims(tasks.service, priority, tasks.count - ended, 1, amounts, none)
         elif (
-            not ended and len(share.gpu_ids) == share.count
+            not ended and len(tasks.gpu_ids) == tasks.count
         ):  # otherwise the devices of each are unknown
-            devices = _devices_of(node, share, view.gpu_free.shape[1])
-            whole = amounts * share.count
-            yield _Victims(share.service, priority, 1, share.count, whole, devices)
+            devices = _gpu_millis_used_by(node, tasks, view.gpu_free.shape[1])
+            whole = amounts * tasks.count
+            yield _Victims(tasks.service, priority, 1, tasks.count, whole, devices)
 
 
-def _devices_of(node: PlacementNode, share: RunningTasks, n_devices: int) -> NDArray[np.int64]:
-    """Return the part of each device that the tasks of a share use: int64[n_devices]."""
-    assert share.reservations.gpu is not None
+def _gpu_millis_used_by(
+    node: PlacementNode, tasks: RunningTasks, n_devices: int
+) -> NDArray[np.int64]:
+    """Return the thousandths of each GPU that these tasks use: int64[n_devices]."""
+    assert tasks.reservations.gpu is not None
     devices = np.zeros(n_devices, dtype=np.int64)
     numbers = {gpu.id: index for index, gpu in enumerate(node.capacity.gpus)}
-    for device_id in (gpu_id for task in share.gpu_ids for gpu_id in task if gpu_id in numbers):
-        devices[numbers[device_id]] += share.reservations.gpu.millis_per_gpu
+    for device_id in (gpu_id for task in tasks.gpu_ids for gpu_id in task if gpu_id in numbers):
+        devices[numbers[device_id]] += tasks.reservations.gpu.millis_per_gpu
     return devices
 
 
@@ -163,32 +170,34 @@ def _may_preempt(
     return is_lower and (across or service.project == group.service.project)
 
 
-def _stopping_amounts(placement_state: PlacementState, row: int) -> NDArray[np.int64]:
+def _resources_of_stopping_tasks(placement_state: PlacementState, row: int) -> NDArray[np.int64]:
     """Return the amounts of tasks that are ending already: int64[n_resources]."""
     view = placement_state.view
     total = np.zeros(len(view.resources), dtype=np.int64)
-    for share in view.nodes[row].running:
-        if share.ending:
-            total += reservation_row(share.reservations, view.resources) * share.ending
+    for tasks in view.nodes[row].running:
+        if tasks.ending:
+            total += reservation_row(tasks.reservations, view.resources) * tasks.ending
     return total
 
 
-def _best_option(
-    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest, row: int
-) -> _Option | None:
+def _cheapest_preemption(
+    placement_state: PlacementState, group: TaskGroup, request: TaskRequest, row: int
+) -> _PreemptionOption | None:
     """Return the cheapest evictions that let one more task fit on a node, or None."""
     free = subtract_demand(
-        placement_state.board.free[row], -_stopping_amounts(placement_state, row)
+        placement_state.board.free[row], -_resources_of_stopping_tasks(placement_state, row)
     )
     devices = placement_state.board.gpu_free[row]
-    victims = sorted(_victims(placement_state, group, row), key=lambda victim: victim.priority)
+    victims = sorted(
+        _evictable_tasks(placement_state, group, row), key=lambda victim: victim.priority
+    )
     for highest in sorted({victim.priority for victim in victims} | {_NO_VICTIM_PRIORITY}):
         allowed = [victim for victim in victims if victim.priority <= highest]
         everyone = tuple((victim, victim.count) for victim in allowed)
-        if not _fits_after_eviction(placement_state, ask, row, free, devices, everyone):
+        if not _fits_after_eviction(placement_state, request, row, free, devices, everyone):
             continue
         chosen = _fewest_victims(
-            lambda tried: _fits_after_eviction(placement_state, ask, row, free, devices, tried),
+            lambda tried: _fits_after_eviction(placement_state, request, row, free, devices, tried),
             allowed,
         )
         count = sum(n * victim.tasks for victim, n in chosen)
@@ -199,26 +208,26 @@ def _best_option(
 
 def _fits_after_eviction(
     placement_state: PlacementState,
-    ask: TaskRequest,
+    request: TaskRequest,
     row: int,
     free: NDArray[np.int64],
     devices: NDArray[np.int64],
-    chosen: _Chosen,
+    chosen: _ChosenVictims,
 ) -> bool:
     """Return whether the task fits after these victims have ended."""
     after, idle = _free_after_eviction(free, devices, chosen)
-    if (after[list(ask.columns)] < ask.amounts[list(ask.columns)]).any():
+    if (after[list(request.columns)] < request.amounts[list(request.columns)]).any():
         return False
-    if ask.gpu is None:
+    if request.gpu is None:
         return True
     usable = idle
-    if ask.model_ok is not None:
-        usable = np.where(ask.model_ok[placement_state.view.gpu_model[row]], idle, -1)
-    return bool(devices_fit(usable[None, :], ask.gpu.count, ask.gpu.millis_per_gpu)[0])
+    if request.model_ok is not None:
+        usable = np.where(request.model_ok[placement_state.view.gpu_model[row]], idle, -1)
+    return bool(devices_fit(usable[None, :], request.gpu.count, request.gpu.millis_per_gpu)[0])
 
 
 def _free_after_eviction(
-    free: NDArray[np.int64], devices: NDArray[np.int64], chosen: _Chosen
+    free: NDArray[np.int64], devices: NDArray[np.int64], chosen: _ChosenVictims
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Return the free amounts and devices after these victims have ended."""
     for victims, n in chosen:
@@ -227,7 +236,9 @@ def _free_after_eviction(
     return free, devices
 
 
-def _fewest_victims(suffices: Callable[[_Chosen], bool], allowed: list[_Victims]) -> _Chosen:
+def _fewest_victims(
+    suffices: Callable[[_ChosenVictims], bool], allowed: list[_Victims]
+) -> _ChosenVictims:
     """Return the fewest victims that free enough resources, given that all of them do.
 
     Exact for few kinds and victims; otherwise kinds are reduced one by one, the highest priority
@@ -237,7 +248,7 @@ def _fewest_victims(suffices: Callable[[_Chosen], bool], allowed: list[_Victims]
         return ()
     if len(allowed) <= EXACT_KINDS_MAX:
         for size in range(1, EXACT_VICTIMS_MAX + 1):
-            best: tuple[int, _Chosen] | None = None
+            best: tuple[int, _ChosenVictims] | None = None
             for combination in combinations_with_replacement(range(len(allowed)), size):
                 tried = tuple((allowed[k], n) for k, n in sorted(Counter(combination).items()))
                 if all(n <= victim.count for victim, n in tried) and suffices(tried):
@@ -264,18 +275,18 @@ def _fewest_victims(suffices: Callable[[_Chosen], bool], allowed: list[_Victims]
 
 
 def _reserve_for_preemptor(
-    placement_state: PlacementState, ask: TaskRequest, row: int, chosen: _Chosen
+    placement_state: PlacementState, request: TaskRequest, row: int, chosen: _ChosenVictims
 ) -> None:
     """Withhold the resources that the task needs from tasks placed later in the round."""
     free, devices = placement_state.board.free[row], placement_state.board.gpu_free[row]
     after, idle = _free_after_eviction(
-        subtract_demand(free, -_stopping_amounts(placement_state, row)), devices, chosen
+        subtract_demand(free, -_resources_of_stopping_tasks(placement_state, row)), devices, chosen
     )
-    left = np.minimum(free, subtract_demand(after, ask.amounts))
+    left = np.minimum(free, subtract_demand(after, request.amounts))
     rows = np.array([row], dtype=np.intp)
     kept = (
-        placement_state.board.devices_after(ask, rows, idle[None, :])[0]
-        if ask.gpu is not None
+        placement_state.board.devices_after(request, rows, idle[None, :])[0]
+        if request.gpu is not None
         else idle
     )
     placement_state.withhold(row, left, np.minimum(devices, kept))

@@ -146,15 +146,15 @@ class Unplaced:
 
 @dataclass(frozen=True, slots=True)
 class Eviction:
-    """Tasks that are to end so that a slot of higher priority gets their room.
+    """Tasks to stop so that a higher-priority slot gets their capacity.
 
-    The slot is among the unplaced ones; a later round places it, when they have ended. In this
-    round nobody else is given the room.
+    The slot stays unplaced; a later round places it, when they have exited. No other task gets that
+    capacity in this round.
 
     Attributes:
-        slot: The slot that needs the room.
+        slot: The slot that needs the capacity.
         node_id: The node.
-        service: The service whose tasks end.
+        service: The service whose tasks stop.
         count: The number of tasks, any of them.
     """
 

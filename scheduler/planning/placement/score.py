@@ -58,8 +58,8 @@ BLENDS_WEIGHT: Final = 0.75
 BLOCK_ROWS: Final = 512
 """Rows whose value is computed at once, so that the arrays stay in the processor's cache."""
 
-_ROUNDING: Final = 1e-9  # in steps: sums of floats must not fall under a step's edge
-_NOT_ASKED: Final = 1e30  # a count that no other resource exceeds
+_ROUNDING_EPSILON: Final = 1e-9  # in steps: sums of floats must not fall under a step's edge
+_UNLIMITED_TASK_COUNT: Final = 1e30  # a count that no other resource exceeds
 _HALF_UNIT: Final = 0.5  # lets 0 free units stand for "enough" where nothing is asked
 
 
@@ -134,7 +134,7 @@ def make_mix(columns: Columns, kinds: list[Demand], weights: list[float]) -> Tas
         kinds: Kinds of task; of more than `KINDS_MAX` the heaviest are kept, earlier ones first.
         weights: Of each kind: how many tasks of it there are or were, decayed or not.
     """
-    weight = np.array(weights, dtype=np.float64) / max(float(sum(weights)), _ROUNDING)
+    weight = np.array(weights, dtype=np.float64) / max(float(sum(weights)), _ROUNDING_EPSILON)
     amounts = np.array([kind.amounts for kind in kinds], dtype=np.float64)
     amounts = amounts.reshape(len(kinds), columns.free.shape[1])
     counts = np.array([kind.gpu_count for kind in kinds], dtype=np.float64)
@@ -143,22 +143,22 @@ def make_mix(columns: Columns, kinds: list[Demand], weights: list[float]) -> Tas
     kept = np.argsort(-weight, kind="stable")[:KINDS_MAX]
     groups = np.array([counts > 0, counts == 0]) * weight
     shares = groups.sum(axis=1)
-    parts = groups * _inverse(shares, 0.0)[:, None]
-    kept_share = weight[kept] / max(float(weight[kept].sum()), _ROUNDING)
+    parts = groups * _safe_reciprocal(shares, 0.0)[:, None]
+    kept_share = weight[kept] / max(float(weight[kept].sum()), _ROUNDING_EPSILON)
     amounts = np.concatenate([amounts[kept], parts @ amounts])
     millis = np.concatenate([millis[kept], parts @ (counts * millis)])
     counts = np.concatenate([counts[kept], shares * [1, 0] > 0])
     share = np.concatenate([kept_share * (1 - BLENDS_WEIGHT), shares * BLENDS_WEIGHT])
-    average, average_gpus = _average_node(columns)
-    sizes = (amounts * _inverse(average, 0.0)).sum(axis=1)
-    sizes += counts * millis / DEVICE_MILLIS * _inverse(average_gpus, 0.0)
+    average, average_gpus = _average_node_capacity(columns)
+    sizes = (amounts * _safe_reciprocal(average, 0.0)).sum(axis=1)
+    sizes += counts * millis / DEVICE_MILLIS * _safe_reciprocal(average_gpus, 0.0)
     return TaskMix(
-        per_unit=np.ascontiguousarray(_inverse(amounts, _NOT_ASKED).T),
+        per_unit=np.ascontiguousarray(_safe_reciprocal(amounts, _UNLIMITED_TASK_COUNT).T),
         worth=share * sizes,
         least=np.concatenate([np.ones(len(kept)), np.zeros(len(shares))]),
-        gpu_per_milli=_inverse(millis, 0.0),
-        gpu_per_device=_inverse(counts, 0.0),
-        gpu_slack=np.where(counts > 0, 0.0, _NOT_ASKED),
+        gpu_per_milli=_safe_reciprocal(millis, 0.0),
+        gpu_per_device=_safe_reciprocal(counts, 0.0),
+        gpu_slack=np.where(counts > 0, 0.0, _UNLIMITED_TASK_COUNT),
         gpu_models=np.concatenate([models[kept], np.full(len(shares), -1)]),
         has_gpus=bool(counts.any()),
         has_models=bool((models[kept][counts[: len(kept)] > 0] != -1).any()),
@@ -207,7 +207,7 @@ def steps_lost(before: NDArray[np.float64], after: NDArray[np.float64]) -> NDArr
     A node has at most as much of a resource as all nodes together, so there are fewer steps than
     ten times nodes times resources, far below what a row's key has room for.
     """
-    return ((before - after) * (1 / LOSS_STEP) + _ROUNDING).astype(np.int64)
+    return ((before - after) * (1 / LOSS_STEP) + _ROUNDING_EPSILON).astype(np.int64)
 
 
 def scoring_amounts(free: NDArray[np.int64]) -> NDArray[np.float64]:
@@ -228,14 +228,17 @@ def capacity_value(
         mix: The cluster's mix of tasks.
     """
     if len(room) <= BLOCK_ROWS:
-        return _capacity_value(room, devices, models, mix)
+        return _capacity_value_of_batch(room, devices, models, mix)
     blocks = [slice(at, at + BLOCK_ROWS) for at in range(0, len(room), BLOCK_ROWS)]
     return np.concatenate(
-        [_capacity_value(room[block], devices[block], models[block], mix) for block in blocks]
+        [
+            _capacity_value_of_batch(room[block], devices[block], models[block], mix)
+            for block in blocks
+        ]
     )
 
 
-def _capacity_value(
+def _capacity_value_of_batch(
     room: NDArray[np.float64], devices: NDArray[np.int64], models: NDArray[np.int64], mix: TaskMix
 ) -> NDArray[np.float64]:
     counts = room[:, :1] * mix.per_unit[0]
@@ -252,14 +255,14 @@ def _capacity_value(
     return value
 
 
-def _average_node(columns: Columns) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
+def _average_node_capacity(columns: Columns) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
     """Return the capacity of an average node: float64[n_resources] and GPUs, float64[1]."""
     n_nodes = max(len(columns.capacity), 1)
     gpus = float((columns.gpu_free >= 0).sum())
     return columns.capacity.sum(axis=0, dtype=np.float64) / n_nodes, np.array([gpus / n_nodes])
 
 
-def _inverse(values: NDArray[np.float64], where_zero: float) -> NDArray[np.float64]:
+def _safe_reciprocal(values: NDArray[np.float64], where_zero: float) -> NDArray[np.float64]:
     """Return 1 / values, and `where_zero` where a value is 0."""
     inverse = np.full(values.shape, where_zero)
     np.divide(1.0, values, out=inverse, where=values > 0)

@@ -87,7 +87,7 @@ class Placer:
             cluster: The cluster as it is; not changed.
             expected: The groups that will be placed, as far as known, for the score.
         """
-        self._room = PlacementState(cluster, expected)
+        self._placement_state = PlacementState(cluster, expected)
         self._colocation_targets: dict[
             str, ColocationTarget
         ] = {}  # by co-location group, for one call
@@ -96,16 +96,16 @@ class Placer:
         """Return a node for every slot of every group, or why there is none."""
         self._colocation_targets = {}
         if len(groups) == 1 and len(groups[0].slots) == 1 and groups[0].household is None:
-            filled = self._fill(groups[0])
+            filled = self._place_on_allowed_nodes(groups[0])
             if filled.rows:
-                return PlacementResult((self._placed_group(groups[0], filled),), turns=(0,))
-        turns = placement_order(self._room.view, groups)
+                return PlacementResult((self._build_placed_group(groups[0], filled),), turns=(0,))
+        turns = placement_order(self._placement_state.view, groups)
         placed: dict[int, PlacedGroup] = {}
         unplaced: dict[int, Unplaced] = {}
         evicted: list[Eviction] = []
         start = 0
         while start < len(turns):
-            end = _end_of_gang(groups, turns, start)
+            end = _gang_end_index(groups, turns, start)
             evicted += self._place_gang(groups, turns[start:end], placed, unplaced)
             start = end
         return PlacementResult(
@@ -116,8 +116,8 @@ class Placer:
         )
 
     def close(self) -> None:
-        """Keep computed columns for the next placement on this view, or on one folded from it."""
-        self._room.keep()
+        """Cache the computed columns for the next placement on this view or a derived one."""
+        self._placement_state.keep()
 
     def _place_gang(
         self,
@@ -127,7 +127,7 @@ class Placer:
         unplaced: dict[int, Unplaced],
     ) -> list[Eviction]:
         """Place one group, or the groups of one gang; add to `placed` and `unplaced`."""
-        mark = len(self._room.takes)
+        mark = len(self._placement_state.takes)
         filled: dict[int, GroupPlacement] = {}
         pinned: dict[int, TaskGroup] = {}
         for index in members:
@@ -139,51 +139,57 @@ class Placer:
                 )
                 continue
             pinned[index] = group
-            filled[index] = self._fill(group)
+            filled[index] = self._place_on_allowed_nodes(group)
             if len(filled[index].rows) < len(group.slots):
                 unplaced[index] = self._explain_unplaced(group, len(filled[index].rows))
         refused = [index for index in members if index in unplaced]
         if refused and groups[members[0]].gang:
-            self._room.take_back(mark)
+            self._placement_state.take_back(mark)
             for index in members:
                 unplaced[index] = self._explain_unplaced(groups[index], 0, unplaced.get(index))
             return []
         for index in members:
             if filled[index].rows:
-                placed[index] = self._placed_group(groups[index], filled[index])
+                placed[index] = self._build_placed_group(groups[index], filled[index])
         preempted: list[Eviction] = []
         for index in refused:
             if index in pinned and groups[index].spec.dray.preempt:
-                preempted += plan_evictions(self._room, pinned[index], unplaced[index].slots)
+                preempted += plan_evictions(
+                    self._placement_state, pinned[index], unplaced[index].slots
+                )
         return preempted
 
-    def _fill(self, group: TaskGroup) -> GroupPlacement:
+    def _place_on_allowed_nodes(self, group: TaskGroup) -> GroupPlacement:
         """Place as many tasks of a group as fit on its allowed nodes."""
         if group.among is None:
-            return place_group(self._room, group)
-        with self._room.only(self._room.ask(group), self._room.rows_of(group.among)):
-            return place_group(self._room, group)
+            return place_group(self._placement_state, group)
+        with self._placement_state.only(
+            self._placement_state.ask(group), self._placement_state.rows_of(group.among)
+        ):
+            return place_group(self._placement_state, group)
 
     def _pin_to_colocation_node(self, group: TaskGroup) -> TaskGroup | None:
         """Return the group pinned to its co-location group's node; None if it fits on none.
 
         A group that may preempt is then left unpinned, and its co-location group follows it.
         """
-        household = group.household
-        if household is None:
+        colocation = group.household
+        if colocation is None:
             return group
-        home = self._colocation_targets.get(household.name)
-        if home is None:
-            home = choose_colocation_target(self._room, group)
-        elif home.node_id is None:  # the earlier, larger groups did not fit either
-            home = replace(home, node_id=best_node_among(self._room, group, home.large))
-        self._colocation_targets[household.name] = home
-        if home.node_id is not None:
-            return replace(group, pinned_to=home.node_id)
-        return group if group.spec.dray.preempt or not home.large.any() else None
+        target = self._colocation_targets.get(colocation.name)
+        if target is None:
+            target = choose_colocation_target(self._placement_state, group)
+        elif target.node_id is None:  # the earlier, larger groups did not fit either
+            target = replace(
+                target, node_id=best_node_among(self._placement_state, group, target.large)
+            )
+        self._colocation_targets[colocation.name] = target
+        if target.node_id is not None:
+            return replace(group, pinned_to=target.node_id)
+        return group if group.spec.dray.preempt or not target.large.any() else None
 
-    def _placed_group(self, group: TaskGroup, filled: GroupPlacement) -> PlacedGroup:
-        nodes = self._room.view.nodes
+    def _build_placed_group(self, group: TaskGroup, filled: GroupPlacement) -> PlacedGroup:
+        nodes = self._placement_state.view.nodes
         node_ids = tuple([nodes[row].node_id for row in filled.rows])
         if not filled.devices:
             return PlacedGroup(group.service, group.slots[: len(node_ids)], node_ids)
@@ -203,24 +209,24 @@ class Placer:
             done: Number of slots that have one.
             before: The group's own refusal, if it was the one that its gang failed for.
         """
-        ask = self._room.ask(group)
-        masks = condition_masks(self._room, group, ask)
+        request = self._placement_state.ask(group)
+        masks = condition_masks(self._placement_state, group, request)
         if group.gang:
-            nowhere = np.zeros(len(self._room.view.nodes), dtype=np.bool_)
+            nowhere = np.zeros(len(self._placement_state.view.nodes), dtype=np.bool_)
             masks.append((RefusalReason.GANG, nowhere))
-        home = None if group.household is None else self._colocation_targets[group.household.name]
-        if home is not None and home.node_id is None and home.large.any():
-            masks.append((RefusalReason.HOUSEHOLD, home.large))
-        unplaced = explain(self._room, group, masks, group.slots[done:])
+        target = None if group.household is None else self._colocation_targets[group.household.name]
+        if target is not None and target.node_id is None and target.large.any():
+            masks.append((RefusalReason.HOUSEHOLD, target.large))
+        unplaced = explain(self._placement_state, group, masks, group.slots[done:])
         return unplaced if before is None else with_own_advice(unplaced, before)
 
 
-def with_own_advice(whole: Unplaced, before: Unplaced) -> Unplaced:
+def with_own_advice(gang_refusal: Unplaced, before: Unplaced) -> Unplaced:
     """Return the refusal of a gang's group that did not fit itself, with its own advice."""
-    return Unplaced(whole.slots, whole.refusals, before.nearest, before.advice)
+    return Unplaced(gang_refusal.slots, gang_refusal.refusals, before.nearest, before.advice)
 
 
-def _end_of_gang(groups: Sequence[TaskGroup], turns: Sequence[int], start: int) -> int:
+def _gang_end_index(groups: Sequence[TaskGroup], turns: Sequence[int], start: int) -> int:
     """Return the end of the gang that begins at a position."""
     gang = groups[turns[start]].gang
     end = start + 1

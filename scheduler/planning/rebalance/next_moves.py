@@ -38,7 +38,7 @@ CONCURRENT_MOVES_MAX: Final = 8
 PLANNED_MOVES_MAX: Final = 4 * CONCURRENT_MOVES_MAX
 """Moves that are planned to choose from: some have to wait for a budget."""
 
-_DEFAULT_BUDGET_DIVISOR: Final = 4
+_DEFAULT_DISRUPTION_BUDGET_DIVISOR: Final = 4
 """Without a budget, a quarter of a service's tasks move at a time; moves are start-first."""
 
 MOVE_GOALS: Final = {
@@ -61,13 +61,13 @@ def add_next_moves(
     if free <= 0:
         return run, False
     snapshot = context.snapshot
-    stays = unmovable_services(snapshot, context.observed, _may_move(snapshot, run)) | set(
-        run.left_alone
-    )
+    unmovable = unmovable_services(
+        snapshot, context.observed, _rebalance_mode_filter(snapshot, run)
+    ) | set(run.left_alone)
     view = node_columns.view(snapshot_after_moves(snapshot, run.moves), context.observed)
     is_even = run.goal is RebalanceGoal.EVEN
     budget_moves = min(run.moves_left, PLANNED_MOVES_MAX) if is_even else run.moves_left
-    planned: Sequence[Move] = plan_moves(view, budget_moves, MOVE_GOALS[run.goal], stays).moves
+    planned: Sequence[Move] = plan_moves(view, budget_moves, MOVE_GOALS[run.goal], unmovable).moves
     if not is_even:  # one node after the other becomes empty
         sizes = Counter(move.from_node for move in planned)
         planned = sorted(
@@ -80,7 +80,9 @@ def add_next_moves(
             break
         if move.service not in disturbed:  # cached: slow for a large service
             disturbed[move.service] = _disrupted_slots(context, move.service)
-        next_move = _start_move(context, (*run.moves, *chosen), move, disturbed[move.service])
+        next_move = _start_move_within_budget(
+            context, (*run.moves, *chosen), move, disturbed[move.service]
+        )
         chosen += () if next_move is None else (next_move,)
     run = replace(run, moves=(*run.moves, *chosen), moves_left=run.moves_left - len(chosen))
     return run, len(chosen) < len(planned)
@@ -92,7 +94,9 @@ def tasks_of(context: PlanningContext, slot: SlotKey) -> list[AssignedTask]:
     return [item for item in items if not item.task.stop]
 
 
-def _may_move(snapshot: Snapshot, run: MovesRun) -> Callable[[RebalanceMode | None], bool]:
+def _rebalance_mode_filter(
+    snapshot: Snapshot, run: MovesRun
+) -> Callable[[RebalanceMode | None], bool]:
     """Return a function that says whether a service with a certain setting may be moved."""
     if not run.is_automatic:
         return lambda mode: mode is not RebalanceMode.OFF
@@ -100,7 +104,7 @@ def _may_move(snapshot: Snapshot, run: MovesRun) -> Callable[[RebalanceMode | No
     return lambda mode: (mode or general) is RebalanceMode.ON
 
 
-def _slots(context: PlanningContext, service: ServiceKey) -> list[SlotKey]:
+def _slots_highest_first(context: PlanningContext, service: ServiceKey) -> list[SlotKey]:
     """Return the slots of a service, the highest first, as plans name them."""
     record = context.snapshot.services.get(service)
     numbers = range(0 if record is None else record.spec.mode.replicas, 0, -1)
@@ -109,13 +113,13 @@ def _slots(context: PlanningContext, service: ServiceKey) -> list[SlotKey]:
 
 def _disrupted_slots(context: PlanningContext, service: ServiceKey) -> frozenset[SlotKey]:
     """Return the slots of a service that do not serve, or are being moved."""
-    slots = _slots(context, service)
+    slots = _slots_highest_first(context, service)
     return frozenset(slot for slot in slots if is_disrupted(context, tasks_of(context, slot)))
 
 
-def _start_move(
+def _start_move_within_budget(
     context: PlanningContext,
-    under_way: Sequence[TaskMove],
+    in_progress: Sequence[TaskMove],
     move: Move,
     disturbed: frozenset[SlotKey],
 ) -> TaskMove | None:
@@ -123,15 +127,19 @@ def _start_move(
 
     Nothing goes to a node that others are leaving: their capacity is free only later.
     """
-    slots = _slots(context, move.service)
-    if not slots or any(other.from_node == move.to_node for other in under_way):
+    slots = _slots_highest_first(context, move.service)
+    if not slots or any(other.from_node == move.to_node for other in in_progress):
         return None
     target = context.snapshot.assignments.get(move.to_node)
     if target is not None and any(task.stop for task in target.tasks):
         return None
-    busy = disturbed | {other.slot for other in under_way if other.slot.service_key == move.service}
+    busy = disturbed | {
+        other.slot for other in in_progress if other.slot.service_key == move.service
+    }
     budget = context.snapshot.services[move.service].spec.dray.unavailable_max
-    if len(busy) >= (math.ceil(len(slots) / _DEFAULT_BUDGET_DIVISOR) if budget is None else budget):
+    if len(busy) >= (
+        math.ceil(len(slots) / _DEFAULT_DISRUPTION_BUDGET_DIVISOR) if budget is None else budget
+    ):
         return None
     for slot in slots:
         if slot not in busy and (item := tasks_of(context, slot)[0]).node_id == move.from_node:

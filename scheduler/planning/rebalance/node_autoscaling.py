@@ -49,11 +49,11 @@ class NodeRecommender:
 
     def __init__(self) -> None:
         """Start with no history."""
-        self._since_s: dict[str, float] = {}
+        self._pending_or_idle_since_s: dict[str, float] = {}
         self._recommended_at_s = -COOLDOWN_S
         self._pending_at_scale_up: Counter[ServiceKey] = Counter()
         self._nodes_at_scale_up: frozenset[NodeId] = frozenset()
-        self._unhelped_revisions: dict[ServiceKey, ServiceRevision] = {}
+        self._revisions_pending_despite_scale_up: dict[ServiceKey, ServiceRevision] = {}
 
     def next(
         self, snapshot: Snapshot, observed: Observed, pending: Mapping[SlotKey, str], now_s: float
@@ -68,17 +68,23 @@ class NodeRecommender:
         """
         waiting = Counter(slot.service_key for slot in pending)
         if now_s - self._recommended_at_s >= COOLDOWN_S:
-            self._note_unhelped_services(snapshot, waiting)
+            self._record_pending_despite_scale_up(snapshot, waiting)
         waits = {
             f"{key.project}/{key.service}": key
             for key in waiting
             if (record := snapshot.services.get(key)) is not None
-            and self._unhelped_revisions.get(key) != record.revision
+            and self._revisions_pending_despite_scale_up.get(key) != record.revision
         }
         idle = {} if waits else {node.name: node for node in idle_nodes(snapshot, observed)}
         after_s = SCALE_UP_AFTER_S if waits else SCALE_DOWN_AFTER_S
-        self._since_s = {name: self._since_s.get(name, now_s) for name in (*waits, *idle)}
-        lasting = [name for name, since_s in self._since_s.items() if now_s - since_s >= after_s]
+        self._pending_or_idle_since_s = {
+            name: self._pending_or_idle_since_s.get(name, now_s) for name in (*waits, *idle)
+        }
+        lasting = [
+            name
+            for name, since_s in self._pending_or_idle_since_s.items()
+            if now_s - since_s >= after_s
+        ]
         if not lasting or now_s - self._recommended_at_s < COOLDOWN_S:
             return None
         self._recommended_at_s = now_s
@@ -97,7 +103,7 @@ class NodeRecommender:
             "fewer", machines=tuple(_describe_node(idle[name], observed) for name in names)
         )
 
-    def _note_unhelped_services(
+    def _record_pending_despite_scale_up(
         self, snapshot: Snapshot, waiting: Mapping[ServiceKey, int]
     ) -> None:
         """Note the services that are still pending although nodes were added for them."""
@@ -105,7 +111,9 @@ class NodeRecommender:
             return
         if all(waiting.get(key, 0) >= count for key, count in self._pending_at_scale_up.items()):
             known = self._pending_at_scale_up.keys() & snapshot.services.keys()
-            self._unhelped_revisions |= {key: snapshot.services[key].revision for key in known}
+            self._revisions_pending_despite_scale_up |= {
+                key: snapshot.services[key].revision for key in known
+            }
         self._pending_at_scale_up = Counter()
 
 

@@ -73,21 +73,21 @@ def advance_rebalancing(context: PlanningContext, node_columns: NodeColumns) -> 
         context: The store, the reports and the time.
         node_columns: Keeps the nodes' columns from one call to the next; changed.
     """
-    asked = context.snapshot.rebalancing or RebalancingRecord()
+    requested = context.snapshot.rebalancing or RebalancingRecord()
     record = context.snapshot.moves or MovesRecord(node_ids=schedulable_nodes(context))
     record = replace(record, node_ids=retained_nodes(context, record))
-    if asked.order is not None and asked.order.run_id != record.order_id:
-        record = _start_requested_run(context, record, asked.order)
+    if requested.order is not None and requested.order.run_id != record.order_id:
+        record = _start_requested_run(context, record, requested.order)
     if record.run is None or record.run.ended_unix_s:
-        cause = find_trigger(context, asked, record)
+        cause = find_trigger(context, requested, record)
         return (
             RebalancingStep(record)
             if cause is None
             else _start_automatic_run(context, node_columns, record, cause)
         )
-    run = _settle_moves(context, record.run)
-    is_late = run.is_automatic and not is_in_time_window(asked.settings, context.now_unix_s)
-    if asked.stopped == run.run_id or is_late:
+    run = _update_move_progress(context, record.run)
+    is_late = run.is_automatic and not is_in_time_window(requested.settings, context.now_unix_s)
+    if requested.stopped == run.run_id or is_late:
         run = replace(run, moves_left=0)
     run, is_waiting = add_next_moves(context, node_columns, run)
     waits = is_waiting and context.now_unix_s - run.started_unix_s < BUDGET_WAIT_TIMEOUT_S
@@ -96,7 +96,7 @@ def advance_rebalancing(context: PlanningContext, node_columns: NodeColumns) -> 
     run = replace(run, ended_unix_s=context.now_unix_s)
     record = replace(record, run=run, node_ids=schedulable_nodes(context))
     return RebalancingStep(
-        record, (_cluster_event(f"rebalancing has ended: {_summary(run)}", "rebalanced"),)
+        record, (_cluster_event(f"rebalancing has ended: {_summarize_run(run)}", "rebalanced"),)
     )
 
 
@@ -144,18 +144,18 @@ def _start_automatic_run(
     record = replace(record, node_ids=schedulable_nodes(context))
     if settings.mode is not RebalanceMode.SUGGEST:
         return RebalancingStep(record)
-    stays = unmovable_services(
+    unmovable = unmovable_services(
         snapshot, context.observed, lambda mode: mode is not RebalanceMode.OFF
     )
     view = node_columns.view(snapshot_after_moves(snapshot), context.observed)
-    count = len(plan_moves(view, PLANNED_MOVES_MAX, MOVE_GOALS[settings.goal], stays).moves)
+    count = len(plan_moves(view, PLANNED_MOVES_MAX, MOVE_GOALS[settings.goal], unmovable).moves)
     if not count:
         return RebalancingStep(record)
     message = f"moving {count} tasks would balance the nodes ({cause.value}): see `dray rebalance`"
     return RebalancingStep(record, (_cluster_event(message, "rebalancing suggested"),))
 
 
-def _settle_moves(context: PlanningContext, run: MovesRun) -> MovesRun:
+def _update_move_progress(context: PlanningContext, run: MovesRun) -> MovesRun:
     """Return a run with the moves that are still under way, and the others counted."""
     left: list[TaskMove] = []
     alone = set(run.left_alone)
@@ -170,7 +170,7 @@ def _settle_moves(context: PlanningContext, run: MovesRun) -> MovesRun:
             left += [move] if others else []
         elif others and (
             age_s >= REPLACEMENT_READY_TIMEOUT_S
-            or any(_has_failed(context, replacement) for replacement in others)
+            or any(_has_replacement_failed(context, replacement) for replacement in others)
         ):
             left.append(replace(move, is_given_up=True))
             alone.add(move.slot.service_key)
@@ -184,7 +184,7 @@ def _settle_moves(context: PlanningContext, run: MovesRun) -> MovesRun:
     )
 
 
-def _has_failed(context: PlanningContext, item: AssignedTask) -> bool:
+def _has_replacement_failed(context: PlanningContext, item: AssignedTask) -> bool:
     """Return whether a replacement has exited at least once, is unhealthy, or is lost."""
     attempt = context.attempt(item)
     if attempt is None:
@@ -193,7 +193,7 @@ def _has_failed(context: PlanningContext, item: AssignedTask) -> bool:
     return has_ended or attempt.health is Health.UNHEALTHY
 
 
-def _summary(run: MovesRun) -> str:
+def _summarize_run(run: MovesRun) -> str:
     moved = "1 task has moved" if run.moved == 1 else f"{run.moved} tasks have moved"
     return (
         f"{moved}; {run.failed} stayed, because their successors did not run"

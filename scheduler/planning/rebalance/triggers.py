@@ -47,7 +47,7 @@ def is_due(context: PlanningContext) -> bool:
     ):
         return True
     if record is None:  # the nodes that are there now are not new
-        return _is_stable(context)
+        return _is_cluster_stable(context)
     if record.run is not None and not record.run.ended_unix_s:
         return True
     is_same = retained_nodes(context, record) == record.node_ids
@@ -55,29 +55,31 @@ def is_due(context: PlanningContext) -> bool:
 
 
 def find_trigger(
-    context: PlanningContext, asked: RebalancingRecord, record: MovesRecord
+    context: PlanningContext, requested: RebalancingRecord, record: MovesRecord
 ) -> RebalanceTrigger | None:
     """Return the trigger for rebalancing now; None if there is none or the cluster is unstable."""
     now_unix_s = context.now_unix_s
-    if not is_in_time_window(asked.settings, now_unix_s):
+    if not is_in_time_window(requested.settings, now_unix_s):
         return None
-    length_s, since_s = _time_window(asked.settings, now_unix_s)
+    length_s, since_s = _window_length_and_elapsed_s(requested.settings, now_unix_s)
     is_new = not set(schedulable_nodes(context)) <= set(record.node_ids)
     # A time far in the future comes from a clock that was ahead.
     is_recent = now_unix_s - since_s <= record.looked_unix_s <= now_unix_s + _DAY_S
     is_time = length_s > 0 and not is_recent
-    if not (is_new or is_time) or not _is_stable(context):
+    if not (is_new or is_time) or not _is_cluster_stable(context):
         return None
     return RebalanceTrigger.NODES if is_new else RebalanceTrigger.TIME
 
 
 def is_in_time_window(settings: RebalanceSettings, now_unix_s: float) -> bool:
     """Return whether automatic rebalancing is allowed at this time of day."""
-    length_s, since_s = _time_window(settings, now_unix_s)
+    length_s, since_s = _window_length_and_elapsed_s(settings, now_unix_s)
     return not length_s or since_s < length_s
 
 
-def _time_window(settings: RebalanceSettings, now_unix_s: float) -> tuple[float, float]:
+def _window_length_and_elapsed_s(
+    settings: RebalanceSettings, now_unix_s: float
+) -> tuple[float, float]:
     """Return the window's length (0: no window), and the time since it last opened."""
     length_s = (settings.until_minute - settings.from_minute) * _MINUTE_S % _DAY_S
     return length_s, (now_unix_s - settings.from_minute * _MINUTE_S) % _DAY_S
@@ -99,7 +101,7 @@ def retained_nodes(context: PlanningContext, record: MovesRecord) -> tuple[NodeI
     )
 
 
-def _is_stable(context: PlanningContext) -> bool:
+def _is_cluster_stable(context: PlanningContext) -> bool:
     """Return whether all node conditions are known and settled, and no update is in progress."""
     nodes = [context.node(node_id) for node_id in context.snapshot.nodes]
     is_settled = all(

@@ -19,7 +19,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["Damage", "damage_of", "describe_damage", "has_damaged_assignment"]
 
-_PROJECT_KINDS: Final = frozenset(
+_PROJECT_KEY_KINDS: Final = frozenset(
     {
         Kind.PROJECT,
         Kind.SERVICE,
@@ -77,7 +77,7 @@ def damage_of(snapshot: Snapshot) -> Damage:
         key = parse_key(name)
         if key is None:
             continue
-        if key.kind in _PROJECT_KINDS:
+        if key.kind in _PROJECT_KEY_KINDS:
             projects.setdefault(key.parts[0], name)
         elif key.kind is Kind.ASSIGNMENT:
             assignments[NodeId(key.parts[0])] = snapshot.mod_revisions.get(name, StoreRevision(0))

@@ -93,12 +93,12 @@ def global_stop_reason(context: PlanningContext, items: list[AssignedTask]) -> A
     return ActionReason.NODE_UNSUITABLE
 
 
-def awaits_node(context: PlanningContext, runs: ServiceRecord, item: AssignedTask) -> bool:
+def awaits_node(context: PlanningContext, target_record: ServiceRecord, item: AssignedTask) -> bool:
     """Return whether a task stays assigned to a node that is down, to keep running if it returns.
 
     Args:
         context: What the plan is made from.
-        runs: The revision that tasks are updated to.
+        target_record: The revision that tasks are updated to.
         item: The task.
     """
     key = item.task.slot.service_key
@@ -108,30 +108,34 @@ def awaits_node(context: PlanningContext, runs: ServiceRecord, item: AssignedTas
         and not item.task.stop
         and context.is_registered(item.node_id)
         and not context.is_drained(item.node_id)
-        and context.are_revisions_equivalent(key, item.task.service_revision, runs.revision)
+        and context.are_revisions_equivalent(
+            key, item.task.service_revision, target_record.revision
+        )
         and not context.has_passed(failover_unix_s + NODE_RETURN_TIMEOUT_S)
     )
 
 
-def outlasts_update(context: PlanningContext, runs: ServiceRecord, item: AssignedTask) -> bool:
+def outlasts_update(
+    context: PlanningContext, target_record: ServiceRecord, item: AssignedTask
+) -> bool:
     """Return whether a task keeps running on a node that the new revision does not use.
 
     That is the case if its own revision would still use the node.
 
     Args:
         context: What the plan is made from.
-        runs: The revision that tasks are updated to, and that has not run well yet.
+        target_record: The revision that tasks are updated to, and that has not run well yet.
         item: The task.
     """
-    key = ServiceKey(runs.project, runs.spec.name)
+    key = ServiceKey(target_record.project, target_record.spec.name)
     record = context.snapshot.service_revision(key, item.task.service_revision)
     return (
         record is not None
-        and record.revision < runs.revision
+        and record.revision < target_record.revision
         and record.spec.mode.kind is ServiceModeKind.GLOBAL
         and not item.task.stop
         and not context.has_reported_end(item)
-        and not context.are_revisions_equivalent(key, record.revision, runs.revision)
+        and not context.are_revisions_equivalent(key, record.revision, target_record.revision)
         and context.is_registered(item.node_id)
         and _should_have_task(context, record, item.node_id, has_task=True)
     )

@@ -53,7 +53,7 @@ __all__ = ["RUNS_KEPT", "plan_run", "plan_scheduled_job"]
 RUNS_KEPT: Final = 10  # verdicts of each job
 CLOCK_SYNC_GRACE_S: Final = 600.0  # this long after an election, the leader's clock is trusted
 STOPPED_EXIT_CODE: Final = 143  # as of a process that ends by SIGTERM
-_NODES_MAX: Final = 100  # nodes that are recorded as having a run's logs
+_LOG_NODES_MAX: Final = 100  # nodes that are recorded as having a run's logs
 _REPLACED_REASON: Final = "replaced by the next run"
 _SUPERSEDED_REASON: Final = "it made no progress, and the job has changed"
 _REMOVED_REASON: Final = "its job was removed"
@@ -81,13 +81,13 @@ def plan_scheduled_job(
         )
     elif record.spec.dray.schedule != ONLY_BY_HAND:
         try:
-            _plan_ticks(context, key, record, plan)
+            _plan_scheduled_runs(context, key, record, plan)
         except InvalidRequest as error:
             plan.notes.append(Note(subject_of(key), f"does not run: {error.message}"))
     return plan
 
 
-def _plan_ticks(
+def _plan_scheduled_runs(
     context: PlanningContext, key: ServiceKey, record: ServiceRecord, plan: ServicePlan
 ) -> None:
     """Decide what is due. A schedule is counted from when it was applied."""
@@ -96,7 +96,7 @@ def _plan_ticks(
     schedule_text = f"{dray.schedule} {dray.schedule_timezone}".strip()
     stored = context.snapshot.cron_verdicts.get(key)
     if stored is None or stored.schedule != schedule_text:
-        known = CronVerdict(key, _applied_unix_s(record, now_unix_s), schedule_text)
+        known = CronVerdict(key, _schedule_applied_unix_s(record, now_unix_s), schedule_text)
     elif context.observed.is_clock_set_back and is_misdated(
         schedule, stored.tick_unix_s, now_unix_s
     ):
@@ -133,7 +133,7 @@ def _advance_schedule(
     runs = context.runs_of(key)
     ahead_max_s = MISSED_AFTER_S if context.observed.is_clock_set_back else CLOCK_AHEAD_MAX_S
     before = _recover_tick_state(known, runs, now_unix_s + ahead_max_s)
-    progress = [progress_of(context, active, _slots(context, active)) for active in runs]
+    progress = [progress_of(context, active, _slot_numbers(context, active)) for active in runs]
     suspects = [
         (active, state)
         for active, state in zip(runs, progress, strict=True)
@@ -141,9 +141,9 @@ def _advance_schedule(
     ]
     # A tick is not skipped for runs that it may replace: it waits until they fail again.
     is_awaited = bool(suspects) and len(suspects) == len(runs) and dray.overlap is Overlap.SKIP
-    clockwork = SchedulePolicy(schedule, Overlap.WAIT if is_awaited else dray.overlap, dray.missed)
+    policy = SchedulePolicy(schedule, Overlap.WAIT if is_awaited else dray.overlap, dray.missed)
     obstacle = next((state.obstacle for state in progress if state.obstacle), "")
-    ticks = advance_ticks(clockwork, before, now_unix_s, is_busy=bool(runs), obstacle=obstacle)
+    ticks = advance_ticks(policy, before, now_unix_s, is_busy=bool(runs), obstacle=obstacle)
     if ticks.waits_unix_s:
         plan.verdicts += [
             _stop_run(active, _SUPERSEDED_REASON)
@@ -158,7 +158,7 @@ def _advance_schedule(
     return ticks
 
 
-def _applied_unix_s(record: ServiceRecord, now_unix_s: float) -> float:
+def _schedule_applied_unix_s(record: ServiceRecord, now_unix_s: float) -> float:
     """Return when a schedule was applied, which may have been while there was no leader.
 
     A time long ago or in the future is not trusted; the leader's clock is used instead.
@@ -218,12 +218,12 @@ def plan_run(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -
     is_orphan = ServiceKey(key.project, run.job) not in context.snapshot.services
     reason = _REMOVED_REASON if is_orphan else run.stopped
     verdicts = context.snapshot.job_verdicts
-    slots = [SlotKey(key.project, key.service, number) for number in _slots(context, record)]
+    slots = [SlotKey(key.project, key.service, number) for number in _slot_numbers(context, record)]
     unfinished = [slot for slot in slots if slot not in verdicts]
     if unfinished and reason:
         plan.begins = []
         plan.verdicts += [
-            VerdictPut(_stopped_verdict(context, slot, reason), reason) for slot in unfinished
+            VerdictPut(_stopped_slot_result(context, slot, reason), reason) for slot in unfinished
         ]
     is_single = record.spec.dray.singleton
     has_ended = all(
@@ -241,7 +241,7 @@ def plan_run(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -
     return plan
 
 
-def _slots(context: PlanningContext, record: ServiceRecord) -> Iterable[int]:
+def _slot_numbers(context: PlanningContext, record: ServiceRecord) -> Iterable[int]:
     if record.spec.mode.kind in GLOBAL_KINDS:
         key = ServiceKey(record.project, record.spec.name)
         return sorted(global_slot_nodes(context, record, context.held.get(key, {})))
@@ -256,7 +256,7 @@ def _are_slots_known(context: PlanningContext, record: ServiceRecord) -> bool:
     return all(node and (node.info or node.condition is NodeCondition.DOWN) for node in nodes)
 
 
-def _stopped_verdict(context: PlanningContext, slot: SlotKey, reason: str) -> JobVerdict:
+def _stopped_slot_result(context: PlanningContext, slot: SlotKey, reason: str) -> JobVerdict:
     """Return the result of a slot that is ended early; its task is told to stop after that."""
     record = context.snapshot.services[slot.service_key]
     items = context.held.get(slot.service_key, {}).get(slot.slot, [])
@@ -288,7 +288,9 @@ def _record_run_history(
         failed.exit_code if failed else 0,
         failed.reason if failed else "",
         tuple(
-            sorted({result.node_id for result in ends if result.node_id is not None})[:_NODES_MAX]
+            sorted({result.node_id for result in ends if result.node_id is not None})[
+                :_LOG_NODES_MAX
+            ]
         ),
         record.by,
     )

@@ -22,7 +22,7 @@ Guarantees, whatever the input:
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from dray.model import ServiceKey, ServiceRecord
@@ -96,18 +96,12 @@ def reconcile(
     stops: list[Action] = []
     starts: list[Action] = []
     verdicts: list[VerdictChange] = []
-    notes: list[Note] = []
-    for project, damaged in unreadable.items():
-        notes.append(Note(project, f"keeps running unchanged: {damaged} cannot be read"))
+    notes = list(_corrupt_record_notes(context, desired))
     for key in desired:
         if key.project in unreadable:
-            message = (
-                f"keeps running unchanged: {unreadable[key.project]} of its project cannot be read"
-            )
-            notes.append(Note(subject_of(key), message))
             continue
         record, context.project = snapshot.services[key], key.project
-        plan = _plan_by_kind(context, key, record)
+        plan = _plan_service_or_job(context, key, record)
         guard.correct(key, plan)
         if context.damage.assignments:
             _skip_possibly_assigned_slots(context, key, plan)
@@ -116,11 +110,7 @@ def reconcile(
         verdicts += plan.verdicts
         notes += plan.notes
     context.project = ""
-    for key in removed_services:
-        if key.project in unreadable:
-            continue
-        for items in context.held[key].values():
-            stops += stop_or_forget_tasks(context, items, ActionReason.SERVICE_REMOVED)
+    stops += _stop_removed_services(context, removed_services)
     stops.sort(key=lambda action: action.slot)
     verdicts += housekeeping_changes(context)
     removed = plan_project_removals(context)
@@ -128,7 +118,7 @@ def reconcile(
     return Plan(
         snapshot.revision,
         (*stops, *starts),
-        _deduplicate(verdicts),
+        _deduplicate_changes(verdicts),
         (*notes, *removed.notes),
         tuple(removed.removals),
         context.wake_at_unix_s,
@@ -137,7 +127,30 @@ def reconcile(
     )
 
 
-def _plan_by_kind(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -> ServicePlan:
+def _corrupt_record_notes(context: PlanningContext, services: list[ServiceKey]) -> Iterator[Note]:
+    """Yield a note for each project with an unreadable record, and for each of its services."""
+    unreadable = context.damage.projects
+    for project, damaged in unreadable.items():
+        yield Note(project, f"keeps running unchanged: {damaged} cannot be read")
+    for key in services if unreadable else ():
+        if key.project in unreadable:
+            problem = f"{unreadable[key.project]} of its project cannot be read"
+            yield Note(subject_of(key), f"keeps running unchanged: {problem}")
+
+
+def _stop_removed_services(
+    context: PlanningContext, services: list[ServiceKey]
+) -> Iterator[Action]:
+    """Yield the actions that remove all tasks of services that no longer exist."""
+    for key in services:
+        if key.project not in context.damage.projects:
+            for items in context.held[key].values():
+                yield from stop_or_forget_tasks(context, items, ActionReason.SERVICE_REMOVED)
+
+
+def _plan_service_or_job(
+    context: PlanningContext, key: ServiceKey, record: ServiceRecord
+) -> ServicePlan:
     if record.spec.dray.run is not None:
         return plan_run(context, key, record)
     if record.spec.dray.schedule:
@@ -178,7 +191,7 @@ def _services_in_scope(
     )
 
 
-def _deduplicate(changes: list[VerdictChange]) -> tuple[VerdictChange, ...]:
+def _deduplicate_changes(changes: list[VerdictChange]) -> tuple[VerdictChange, ...]:
     """Return only the first change of each verdict.
 
     Two services may share a volume: the first one's change counts. Runs are deleted last: until

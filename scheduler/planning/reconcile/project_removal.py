@@ -58,17 +58,19 @@ def plan_project_removals(context: PlanningContext) -> ProjectRemovals:
             in_use = {key.project for key in (*context.held, *context.snapshot.services)}
         if name in in_use or name in context.damage.projects:
             continue
-        error = call_catching_errors(partial(_remove, context, name, project, removals))
+        error = call_catching_errors(
+            partial(_plan_project_removal, context, name, project, removals)
+        )
         if error is not None:
             removals.failures.append(Failure(name, error))
     return removals
 
 
-def _remove(
+def _plan_project_removal(
     context: PlanningContext, name: str, project: ProjectRecord, removals: ProjectRemovals
 ) -> None:
     pins = [pin for key, pin in context.snapshot.volume_pins.items() if key.project == name]
-    templates = _templates(project) if project.remove_volumes else {}
+    templates = _volume_name_templates(project) if project.remove_volumes else {}
     doomed = (
         _volumes_to_remove(context, name, project, templates)
         if project.remove_volumes
@@ -80,7 +82,8 @@ def _remove(
     away = {
         pin.node_id
         for pin in pins
-        if _is_volume_state_unknown(context, pin) and _is_to_be_removed(pin, doomed, templates)
+        if _is_volume_state_unknown(context, pin)
+        and _is_volume_to_be_removed(pin, doomed, templates)
     }
     if left or away:
         where = ", ".join(sorted(context.node_name(node_id) for node_id in {*left, *away}))
@@ -90,18 +93,20 @@ def _remove(
     elif not away:
         changes: list[VerdictChange] = []
         for pin in sorted(pins, key=lambda entry: entry.volume) if project.remove_volumes else ():
-            is_doomed = _is_to_be_removed(pin, doomed, templates)
-            changes += _pin_changes(context, pin, is_doomed=is_doomed)
+            is_doomed = _is_volume_to_be_removed(pin, doomed, templates)
+            changes += _pin_changes_after_removal(context, pin, is_doomed=is_doomed)
         removals.verdicts += changes or [ProjectDrop(name, "project removed")]
 
 
-def _is_to_be_removed(pin: VolumePin, doomed: frozenset[str], templates: Mapping[str, str]) -> bool:
+def _is_volume_to_be_removed(
+    pin: VolumePin, doomed: frozenset[str], templates: Mapping[str, str]
+) -> bool:
     return pin.volume in doomed or any(
         could_expand_to(template, pin.volume) for template in templates.values()
     )
 
 
-def _pin_changes(
+def _pin_changes_after_removal(
     context: PlanningContext, pin: VolumePin, *, is_doomed: bool
 ) -> list[VerdictChange]:
     """Return the change of a pin after the project's volumes were removed.
@@ -120,7 +125,7 @@ def _pin_changes(
     return [VerdictPut(marked, "only stale copies are left")] if is_changed else []
 
 
-def _templates(project: ProjectRecord) -> dict[str, str]:
+def _volume_name_templates(project: ProjectRecord) -> dict[str, str]:
     """Return the names with placeholders that a project gives volumes, by key."""
     return {
         volume.key: volume.name

@@ -11,7 +11,7 @@ from dray.views import RolloutState
 
 __all__ = ["with_safe_rollback_target"]
 
-_SEARCHED_MAX = 1_000  # revision numbers, back from the one that is replaced
+_REVISIONS_SEARCHED_MAX = 1_000  # revision numbers, back from the one that is replaced
 
 
 def with_safe_rollback_target(snapshot: Snapshot, rollout: RolloutVerdict) -> RolloutVerdict:
@@ -24,7 +24,9 @@ def with_safe_rollback_target(snapshot: Snapshot, rollout: RolloutVerdict) -> Ro
     origin = snapshot.service_revision(rollout.service, rollout.from_revision)
     if origin is None or origin.outcome is not RevisionOutcome.FAILED:
         return rollout
-    for number in range(rollout.to_revision - 1, max(0, origin.revision - _SEARCHED_MAX), -1):
+    for number in range(
+        rollout.to_revision - 1, max(0, origin.revision - _REVISIONS_SEARCHED_MAX), -1
+    ):
         record = snapshot.service_revision(rollout.service, ServiceRevision(number))
         if record is not None and record.outcome is RevisionOutcome.SERVED:
             is_same_kind = record.spec.mode.kind is origin.spec.mode.kind

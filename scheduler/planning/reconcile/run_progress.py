@@ -16,8 +16,10 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import AssignedTa
 __all__ = ["START_GRACE_S", "RunProgress", "is_outdated", "progress_of"]
 
 START_GRACE_S: Final = 15.0  # a slot may be without a container for this long before it is stuck
-_WORKING: Final = frozenset({AttemptState.STARTING, AttemptState.RUNNING, AttemptState.STOPPING})
-_CONNECTED: Final = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
+_ACTIVE_ATTEMPT_STATES: Final = frozenset(
+    {AttemptState.STARTING, AttemptState.RUNNING, AttemptState.STOPPING}
+)
+_CONNECTED_CONDITIONS: Final = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,9 +72,9 @@ def progress_of(
             attempt = context.attempt(task)
             if context.is_given_up(task, is_singleton=record.spec.dray.singleton):
                 reasons.append(f"node {context.node_name(task.node_id)} is down")
-            elif attempt is None or not _is_known(context, task):
+            elif attempt is None or not _is_task_still_reported(context, task):
                 return RunProgress()
-            elif attempt.state in _WORKING:
+            elif attempt.state in _ACTIVE_ATTEMPT_STATES:
                 starts.append(attempt.started_unix_s if attempt.restarts else 0.0)
             else:
                 reasons.append(attempt.reason or "its container has not started")
@@ -89,8 +91,8 @@ def progress_of(
     return RunProgress(f"run {run.number} is stuck: {reason}")
 
 
-def _is_known(context: PlanningContext, task: AssignedTask) -> bool:
+def _is_task_still_reported(context: PlanningContext, task: AssignedTask) -> bool:
     """Return whether a task is unfinished, and its node still reports on it."""
     node = context.node(task.node_id)
-    is_connected = node is not None and node.condition in _CONNECTED
+    is_connected = node is not None and node.condition in _CONNECTED_CONDITIONS
     return is_connected and not context.has_reported_end(task)

@@ -10,11 +10,7 @@ from dray.compose.checks.engine import stop_first_reason
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
-    TERMINAL_ATTEMPT_STATES,
-    AttemptReport,
     AttemptState,
-    Health,
-    RestartCondition,
     ServiceKey,
     ServiceModeKind,
     ServiceRecord,
@@ -63,6 +59,10 @@ from dray.scheduler.planning.reconcile.limits.scale_down import find_stand_ins
 from dray.scheduler.planning.reconcile.limits.singletons import singleton_wait_messages
 from dray.scheduler.planning.reconcile.paused_updates import find_fallback
 from dray.scheduler.planning.reconcile.rollback_target import with_safe_rollback_target
+from dray.scheduler.planning.reconcile.rollout_status import (
+    UNFINISHED_ROLLOUT_STATES,
+    rollout_status_by_slot,
+)
 from dray.scheduler.planning.reconcile.slots import (
     Slot,
     SteadySlotCheck,
@@ -71,7 +71,6 @@ from dray.scheduler.planning.reconcile.slots import (
     stop_or_forget_tasks,
 )
 from dray.scheduler.planning.rollout import (
-    ACTIVE_ROLLOUT_STATES,
     RolloutStep,
     SlotView,
     advance_rollout,
@@ -82,7 +81,6 @@ from dray.views import RolloutState
 
 __all__ = ["ServicePlan", "plan_service", "subject_of"]
 
-_UNFINISHED_ROLLOUT_STATES: Final = ACTIVE_ROLLOUT_STATES | {RolloutState.PAUSED}
 ROLLOUT_RECOVERY_S: Final = 60.0  # a paused update is over once its tasks have run this long
 _NOT_STARTED_EXIT_CODE: Final = (
     125  # Docker's own exit code for a container that could not be started
@@ -118,41 +116,25 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
         key: The service.
         record: Its newest revision.
     """
-    held = context.held.get(key, {})
     plan = ServicePlan()
     waits = unmet_dependency(context, record)
-    if waits:
-        plan.notes.append(Note(subject_of(key), waits))
-    describe = singleton_wait_messages if record.spec.dray.singleton else describe_failover_delays
-    plan.notes += [Note(subject_of(key), reason) for reason in describe(context, key)]
-    is_global = record.spec.mode.kind in GLOBAL_KINDS
+    plan.notes += _waiting_notes(context, key, record, waits)
     # The revision that tasks are updated to decides where they may be, and where their data is.
     rollout = _carry_over_rollout(context, record, context.snapshot.rollouts.get(key))
-    runs = context.snapshot.service_revision(key, target_revision(record, rollout)) or record
+    target_record = (
+        context.snapshot.service_revision(key, target_revision(record, rollout)) or record
+    )
     before = _revision_before_pause(context, record, rollout)
-    if is_global:
-        placed = _latest_equivalent(context, key, runs.revision, record.revision) or runs
-        homes = global_slot_nodes(context, placed, held, before)
-        pinning = Pinning()
-        wanted: dict[int, NodeId | None] = dict(homes)
-    else:
-        pinning = pinning_of(
-            context, key, runs.spec, [item for items in held.values() for item in items]
-        )
-        wanted = dict.fromkeys(range(1, record.spec.mode.replicas + 1), pinning.node_id)
-    per_slot = {} if is_global else per_slot_pinnings(context, key, runs.spec, wanted, held)
-    wanted |= {
-        number: data.node_id for number, data in per_slot.items() if data.node_id is not None
-    }
+    wanted, pinning, per_slot = _desired_slots(context, record, target_record, before)
     pinnings = (pinning, *per_slot.values())
     plan.verdicts += dict.fromkeys(change for data in pinnings for change in data.verdicts)
     plan.notes += dict.fromkeys(note for data in pinnings for note in data.notes)
     base = Slot(
         SlotKey(key.project, key.service, 0),
-        runs.revision,
+        target_record.revision,
         order=record.spec.update.order,
         is_singleton=record.spec.dray.singleton,
-        spec=runs.spec,
+        spec=target_record.spec,
         pins=pinning.pins,
         waits_for_node=True,
         may_begin=not waits and not pinning.is_unsatisfiable,
@@ -160,15 +142,48 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
     )
     if record.spec.mode.kind in JOB_KINDS:
         # A rollout from before it became a job would never end.
-        _note_rollout(plan, key, None, context.snapshot.rollouts.get(key))
+        _record_rollout_change(plan, key, None, context.snapshot.rollouts.get(key))
         _plan_job(context, record, base, wanted, plan, is_open=pinning.is_open)
     else:
         is_open = pinning.is_open
-        _plan_long_running(context, record, rollout, base, wanted, plan, before, is_open=is_open)
+        _plan_long_running_service(
+            context, record, rollout, base, wanted, plan, before, is_open=is_open
+        )
     if per_slot:
         plan.begins = list(_with_per_slot_pins(plan.begins, per_slot))
-    _stop_surplus_tasks(context, record, runs, wanted, plan)
+    _stop_surplus_tasks(context, record, target_record, wanted, plan)
     return plan
+
+
+def _waiting_notes(
+    context: PlanningContext, key: ServiceKey, record: ServiceRecord, dependency: str
+) -> list[Note]:
+    """Return notes on what a service waits for: an unmet dependency, and unreachable nodes."""
+    describe = singleton_wait_messages if record.spec.dray.singleton else describe_failover_delays
+    reasons = (dependency, *describe(context, key))
+    return [Note(subject_of(key), reason) for reason in reasons if reason]
+
+
+def _desired_slots(
+    context: PlanningContext,
+    record: ServiceRecord,
+    target: ServiceRecord,
+    before_pause: ServiceRecord | None,
+) -> tuple[dict[int, NodeId | None], Pinning, dict[int, Pinning]]:
+    """Return each slot's required node (None: any), and the shared and per-slot pinnings."""
+    key = ServiceKey(record.project, record.spec.name)
+    held = context.held.get(key, {})
+    if record.spec.mode.kind in GLOBAL_KINDS:
+        latest = _latest_equivalent_revision(context, key, target.revision, record.revision)
+        return dict(global_slot_nodes(context, latest or target, held, before_pause)), Pinning(), {}
+    tasks = [item for items in held.values() for item in items]
+    pinning = pinning_of(context, key, target.spec, tasks)
+    wanted = dict.fromkeys(range(1, record.spec.mode.replicas + 1), pinning.node_id)
+    per_slot = per_slot_pinnings(context, key, target.spec, wanted, held)
+    wanted |= {
+        number: data.node_id for number, data in per_slot.items() if data.node_id is not None
+    }
+    return wanted, pinning, per_slot
 
 
 def _with_per_slot_pins(
@@ -185,7 +200,7 @@ def _with_per_slot_pins(
 def _stop_surplus_tasks(
     context: PlanningContext,
     record: ServiceRecord,
-    runs: ServiceRecord,
+    target_record: ServiceRecord,
     wanted: Mapping[int, NodeId | None],
     plan: ServicePlan,
 ) -> None:
@@ -195,11 +210,18 @@ def _stop_surplus_tasks(
     stay: set[TaskId] = set()
     if record.spec.mode.kind is ServiceModeKind.GLOBAL:
         earlier = [item for items in unwanted for item in items]
-        stay = {task.task.task_id for task in earlier if outlasts_update(context, runs, task)}
-        if stay and not plan.is_rolling and _serves_anywhere(context, runs, wanted):
+        stay = {
+            task.task.task_id for task in earlier if outlasts_update(context, target_record, task)
+        }
+        if (
+            stay
+            and not plan.is_rolling
+            and _has_revision_proved_healthy(context, target_record, wanted)
+        ):
             stay.clear()
     if stay:
-        message = f"{len(stay)} of its tasks stop when revision {runs.revision} runs well elsewhere"
+        revision = target_record.revision
+        message = f"{len(stay)} of its tasks stop when revision {revision} runs well elsewhere"
         plan.notes.append(Note(subject_of(ServiceKey(record.project, record.spec.name)), message))
     if unwanted and record.spec.mode.kind is ServiceModeKind.REPLICATED:
         stay = find_stand_ins(context, wanted, held)
@@ -210,7 +232,9 @@ def _stop_surplus_tasks(
     is_global = record.spec.mode.kind in GLOBAL_KINDS
     for items in unwanted:
         if is_global:
-            stay |= {item.task.task_id for item in items if awaits_node(context, runs, item)}
+            stay |= {
+                item.task.task_id for item in items if awaits_node(context, target_record, item)
+            }
         reason = global_stop_reason(context, items) if is_global else ActionReason.SCALED_DOWN
         leaving = [item for item in items if item.task.task_id not in stay]
         plan.ends += stop_or_forget_tasks(
@@ -218,21 +242,25 @@ def _stop_surplus_tasks(
         )
 
 
-def _serves_anywhere(context: PlanningContext, runs: ServiceRecord, wanted: Iterable[int]) -> bool:
+def _has_revision_proved_healthy(
+    context: PlanningContext, target_record: ServiceRecord, wanted: Iterable[int]
+) -> bool:
     """Return whether a task of a revision has served for `monitor_s` on a wanted slot."""
-    key = ServiceKey(runs.project, runs.spec.name)
+    key = ServiceKey(target_record.project, target_record.spec.name)
     held = context.held.get(key, {})
     began = [
         attempt.started_unix_s
         for number in wanted
         for item in held.get(number, [])
         if context.serves(item)
-        and context.are_revisions_equivalent(key, item.task.service_revision, runs.revision)
+        and context.are_revisions_equivalent(
+            key, item.task.service_revision, target_record.revision
+        )
         and (attempt := context.attempt(item)) is not None
     ]
     if not began:
         return False
-    proven_at_s = min(began) + runs.spec.update.monitor_s
+    proven_at_s = min(began) + target_record.spec.update.monitor_s
     if context.now_unix_s < proven_at_s:
         context.wake_at(proven_at_s)
         return False
@@ -242,7 +270,7 @@ def _serves_anywhere(context: PlanningContext, runs: ServiceRecord, wanted: Iter
 # ---- services that are not jobs
 
 
-def _plan_long_running(
+def _plan_long_running_service(
     context: PlanningContext,
     record: ServiceRecord,
     stored: RolloutVerdict | None,
@@ -255,9 +283,9 @@ def _plan_long_running(
 ) -> None:
     key = base.key.service_key
     held = context.held.get(key, {})
-    views = _slot_views(context, key, target_revision(record, stored), wanted, stored)
+    views = rollout_status_by_slot(context, key, target_revision(record, stored), wanted, stored)
     if stored is not None and stored.state is RolloutState.PAUSED:
-        stored = None if _has_recovered(context, record, views, held) else stored
+        stored = None if _has_paused_update_recovered(context, record, views, held) else stored
     blocker = _rollback_blocker(context, key, stored) if stored is not None else ""
     is_update = _has_outdated_tasks(context, key, target_revision(record, stored), views)
     awaits = unmet_for_update(context, record) if is_update else ""
@@ -272,28 +300,14 @@ def _plan_long_running(
         traffic=traffic,
         begins_by_degrees=traffic is not None
         and _needs_canary(context, record, stored)
-        and _are_old_revisions_kept(context, key, views),
+        and _are_old_revisions_stored(context, key, views),
     )
-    plan.is_rolling = step.verdict is not None and step.verdict.state in _UNFINISHED_ROLLOUT_STATES
-    _note_rollout(plan, key, step.verdict, context.snapshot.rollouts.get(key))
+    plan.is_rolling = step.verdict is not None and step.verdict.state in UNFINISHED_ROLLOUT_STATES
+    _record_rollout_change(plan, key, step.verdict, context.snapshot.rollouts.get(key))
     if step.wake_at_unix_s is not None:
         context.wake_at(step.wake_at_unix_s)
     is_back = step.verdict is not None and step.verdict.state is RolloutState.ROLLING_BACK
-    # In the step that decides on a rollback, the failed revision is still the target: a stop-first
-    # order would then end the healthy task that a start-first update has kept.
-    is_restoring = is_back and step.target != record.revision
-    base = replace(
-        base,
-        order=record.spec.rollback.order if is_restoring else base.order,
-        replaces_for=ActionReason.ROLLED_BACK if is_back else ActionReason.NEW_REVISION,
-    )
-    if (
-        plan.is_rolling
-        and base.order is UpdateOrder.START_FIRST
-        and (reason := stop_first_reason(record.spec))
-    ):
-        base = replace(base, order=UpdateOrder.STOP_FIRST)
-        plan.notes.append(Note(subject_of(key), f"the update stops old tasks first: {reason}"))
+    base = _with_update_order(record, base, step, plan, is_rollback=is_back)
     if step.beside is not None:
         _plan_canary_slots(context, record, base, wanted, plan, step)
         return
@@ -307,8 +321,31 @@ def _plan_long_running(
         context, fallback.failed, ActionReason.ROLLED_BACK, is_singleton=base.is_singleton
     )
     held = fallback.without_failed(held)
-    kept = _kept_revisions(context, key, step, views, before) | fallback.revisions
+    kept = _revisions_of_waiting_slots(context, key, step, views, before) | fallback.revisions
     _plan_slots(context, record, base, wanted, plan, step.target, kept, held, is_open=is_open)
+
+
+def _with_update_order(
+    record: ServiceRecord, base: Slot, step: RolloutStep, plan: ServicePlan, *, is_rollback: bool
+) -> Slot:
+    """Return the slot with the order and reason of this step; note if it must be stop-first."""
+    # In the step that decides on a rollback, the failed revision is still the target: a stop-first
+    # order would then end the healthy task that a start-first update has kept.
+    is_restoring = is_rollback and step.target != record.revision
+    base = replace(
+        base,
+        order=record.spec.rollback.order if is_restoring else base.order,
+        replaces_for=ActionReason.ROLLED_BACK if is_rollback else ActionReason.NEW_REVISION,
+    )
+    if (
+        plan.is_rolling
+        and base.order is UpdateOrder.START_FIRST
+        and (reason := stop_first_reason(record.spec))
+    ):
+        base = replace(base, order=UpdateOrder.STOP_FIRST)
+        subject = subject_of(base.key.service_key)
+        plan.notes.append(Note(subject, f"the update stops old tasks first: {reason}"))
+    return base
 
 
 def _plan_canary_slots(
@@ -329,6 +366,54 @@ def _plan_canary_slots(
     held = context.held.get(key, {})
     before = context.snapshot.service_revision(key, step.verdict.from_revision)
     assert before is not None, key  # else it would go on task by task
+    old, new = _split_canary_tasks(context, key, wanted, before, step, plan)
+    has_old, has_new = set(_live_task_by_slot(old)), set(_live_task_by_slot(new))
+    # Where both tasks did not fit, the old one was stopped to make space, and does not come back.
+    lacking = sorted(wanted.keys() - has_old - has_new)
+    missing = max(0, step.old_min - len(has_old))
+    comes_old = (wanted.keys() - step.beside) | has_old | set(lacking[:missing])
+    comes_new = step.beside - comes_old | has_new
+    for number in comes_new - comes_old:  # the next task waits for the end of the last one
+        new[number] = [*new.get(number, []), *old.pop(number, [])]
+    home = _pinned_node(context, key, before.spec, held)
+    kept = replace(base, revision=before.revision, spec=before.spec, pins=())
+    homes: dict[int, NodeId | None] = dict.fromkeys(comes_old, home)
+    _plan_slots(context, record, kept, homes, plan, before.revision, {}, old, is_open=False)
+    busy = {action.slot.slot for action in plan.begins}  # a slot begins one task at a time
+    coming = {number: wanted[number] for number in comes_new - busy}
+    _plan_slots(context, record, base, coming, plan, step.target, {}, new, is_open=False)
+    busy |= {action.slot.slot for action in plan.begins}
+    if base.may_begin:
+        spare = len(has_old) - step.old_min
+        for number, item in sorted(_live_task_by_slot(old).items()):
+            if number in step.beside - has_new - busy:
+                reason = ActionReason.NEW_REVISION if spare > 0 else ActionReason.BESIDE
+                plan.begins.append(
+                    _start_task_alongside(context, base, item, reason, wanted[number])
+                )
+                spare -= 1
+        alone = sorted(
+            (n, item) for n, item in _live_task_by_slot(new).items() if n not in has_old | busy
+        )
+        for _, item in alone[: max(0, missing - len(lacking))]:
+            plan.begins.append(
+                _start_task_alongside(context, kept, item, ActionReason.BESIDE, home)
+            )
+    plan.begins.sort(key=lambda action: action.slot)
+    plan.notes = list(dict.fromkeys(plan.notes))
+
+
+def _split_canary_tasks(
+    context: PlanningContext,
+    key: ServiceKey,
+    wanted: Iterable[int],
+    before: ServiceRecord,
+    step: RolloutStep,
+    plan: ServicePlan,
+) -> tuple[dict[int, list[AssignedTask]], dict[int, list[AssignedTask]]]:
+    """Return the old and the new revision's tasks by slot, and stop all others."""
+    assert step.beside is not None, key
+    held = context.held.get(key, {})
     old: dict[int, list[AssignedTask]] = {}
     new: dict[int, list[AssignedTask]] = {}
     for number in wanted:
@@ -342,36 +427,7 @@ def _plan_canary_slots(
                 old.setdefault(number, []).append(item)
             else:
                 plan.ends += stop_or_forget_tasks(context, [item], ActionReason.NEW_REVISION)
-    has_old, has_new = set(_live_task_by_slot(old)), set(_live_task_by_slot(new))
-    # Where both tasks did not fit, the old one was stopped to make space, and does not come back.
-    lacking = sorted(wanted.keys() - has_old - has_new)
-    missing = max(0, step.old_min - len(has_old))
-    comes_old = (wanted.keys() - step.beside) | has_old | set(lacking[:missing])
-    comes_new = step.beside - comes_old | has_new
-    for number in comes_new - comes_old:  # the next task waits for the end of the last one
-        new[number] = [*new.get(number, []), *old.pop(number, [])]
-    home = _data_node(context, key, before.spec, held)
-    kept = replace(base, revision=before.revision, spec=before.spec, pins=())
-    homes: dict[int, NodeId | None] = dict.fromkeys(comes_old, home)
-    _plan_slots(context, record, kept, homes, plan, before.revision, {}, old, is_open=False)
-    busy = {action.slot.slot for action in plan.begins}  # a slot begins one task at a time
-    coming = {number: wanted[number] for number in comes_new - busy}
-    _plan_slots(context, record, base, coming, plan, step.target, {}, new, is_open=False)
-    busy |= {action.slot.slot for action in plan.begins}
-    if base.may_begin:
-        spare = len(has_old) - step.old_min
-        for number, item in sorted(_live_task_by_slot(old).items()):
-            if number in step.beside - has_new - busy:
-                reason = ActionReason.NEW_REVISION if spare > 0 else ActionReason.BESIDE
-                plan.begins.append(_start_alongside(context, base, item, reason, wanted[number]))
-                spare -= 1
-        alone = sorted(
-            (n, item) for n, item in _live_task_by_slot(new).items() if n not in has_old | busy
-        )
-        for _, item in alone[: max(0, missing - len(lacking))]:
-            plan.begins.append(_start_alongside(context, kept, item, ActionReason.BESIDE, home))
-    plan.begins.sort(key=lambda action: action.slot)
-    plan.notes = list(dict.fromkeys(plan.notes))
+    return old, new
 
 
 def _live_task_by_slot(held: Mapping[int, list[AssignedTask]]) -> dict[int, AssignedTask]:
@@ -383,7 +439,7 @@ def _live_task_by_slot(held: Mapping[int, list[AssignedTask]]) -> dict[int, Assi
     }
 
 
-def _start_alongside(
+def _start_task_alongside(
     context: PlanningContext,
     slot: Slot,
     item: AssignedTask,
@@ -419,7 +475,7 @@ def _needs_canary(
     return not context.are_revisions_equivalent(key, last.from_revision, record.revision)
 
 
-def _are_old_revisions_kept(
+def _are_old_revisions_stored(
     context: PlanningContext, key: ServiceKey, views: Mapping[int, SlotView]
 ) -> bool:
     """Return whether the revisions of the tasks to be replaced are still stored."""
@@ -460,16 +516,7 @@ def _plan_slots(
     key = base.key.service_key
     spec = base.spec
     assert spec is not None, key
-    stay = slots_over_budget(context, record.spec.dray.unavailable_max, wanted, held)
-    if stay:
-        message = f"{len(stay)} of its tasks wait before leaving drained nodes (unavailable_max)"
-        plan.notes.append(Note(subject_of(key), message))
-    if base.is_shared and _is_held_by_mounts(context, key, spec, held):
-        stay = frozenset(wanted)
-        message = (
-            "its data is on a network file system that no other node has mounted: its tasks stay"
-        )
-        plan.notes.append(Note(subject_of(key), message))
+    stay = _slots_that_must_stay(context, record, base, wanted, held, plan)
     steady = SteadySlotCheck(context, spec, target)
     budget = _new_task_limit(context, record, wanted, held, plan)
     first = min(wanted, default=0)
@@ -491,7 +538,7 @@ def _plan_slots(
         pins = base.pins if not is_open or number == first else ()
         if is_waiting and slot_spec.mode.kind not in GLOBAL_KINDS:
             if revision not in own_homes:
-                own_homes[revision] = _data_node(context, key, slot_spec, held)
+                own_homes[revision] = _pinned_node(context, key, slot_spec, held)
             node_id, pins = own_homes[revision], ()
             if node_id is None:  # it may have data of its own
                 node_id = pinning_of(context, key, slot_spec, items, number).node_id
@@ -511,6 +558,30 @@ def _plan_slots(
             replaces_for=base.replaces_for,
         )
         plan.add(*plan_slot(context, slot, items))
+
+
+def _slots_that_must_stay(
+    context: PlanningContext,
+    record: ServiceRecord,
+    base: Slot,
+    wanted: Collection[int],
+    held: Mapping[int, list[AssignedTask]],
+    plan: ServicePlan,
+) -> frozenset[int]:
+    """Return the slots that may not leave their nodes now, and note why."""
+    key, spec = base.key.service_key, base.spec
+    assert spec is not None, key
+    stay = slots_over_budget(context, record.spec.dray.unavailable_max, wanted, held)
+    if stay:
+        message = f"{len(stay)} of its tasks wait before leaving drained nodes (unavailable_max)"
+        plan.notes.append(Note(subject_of(key), message))
+    if base.is_shared and _is_stuck_without_network_mount(context, key, spec, held):
+        stay = frozenset(wanted)
+        message = (
+            "its data is on a network file system that no other node has mounted: its tasks stay"
+        )
+        plan.notes.append(Note(subject_of(key), message))
+    return stay
 
 
 def _new_task_limit(
@@ -538,7 +609,7 @@ def _new_task_limit(
     return bound
 
 
-def _is_held_by_mounts(
+def _is_stuck_without_network_mount(
     context: PlanningContext,
     key: ServiceKey,
     spec: ServiceSpec,
@@ -574,11 +645,11 @@ def _revision_before_pause(
     key = ServiceKey(record.project, record.spec.name)
     if _rollback_blocker(context, key, rollout) or _is_fully_rolled_out(context, record):
         return None
-    before = _latest_equivalent(context, key, rollout.from_revision, record.revision)
+    before = _latest_equivalent_revision(context, key, rollout.from_revision, record.revision)
     return before if before and before.spec.mode.kind is ServiceModeKind.GLOBAL else None
 
 
-def _latest_equivalent(
+def _latest_equivalent_revision(
     context: PlanningContext, key: ServiceKey, revision: ServiceRevision, newest: ServiceRevision
 ) -> ServiceRecord | None:
     """Return the last record before the newest one with the same tasks as an earlier revision.
@@ -601,20 +672,22 @@ def _is_fully_rolled_out(context: PlanningContext, record: ServiceRecord) -> boo
         for item in items
         if not item.task.stop and not context.has_reported_end(item)
     ]
-    return any(context.serves(item) and _is_stable(context, record, item) for item in live) and all(
+    return any(
+        context.serves(item) and _has_run_stably(context, record, item) for item in live
+    ) and all(
         context.are_revisions_equivalent(key, item.task.service_revision, record.revision)
         for item in live
     )
 
 
-def _is_stable(context: PlanningContext, record: ServiceRecord, item: AssignedTask) -> bool:
+def _has_run_stably(context: PlanningContext, record: ServiceRecord, item: AssignedTask) -> bool:
     """Return whether a task has run for long, unlike one that fails again and again."""
     since_unix_s = context.now_unix_s - max(record.spec.update.monitor_s, ROLLOUT_RECOVERY_S)
     attempt = context.attempt(item)
     return attempt is not None and attempt.started_unix_s <= since_unix_s
 
 
-def _data_node(
+def _pinned_node(
     context: PlanningContext,
     key: ServiceKey,
     spec: ServiceSpec,
@@ -648,7 +721,7 @@ def _carry_over_rollout(
     return replace(known, to_revision=record.revision) if is_scaled else known
 
 
-def _has_recovered(
+def _has_paused_update_recovered(
     context: PlanningContext,
     record: ServiceRecord,
     views: Mapping[int, SlotView],
@@ -657,7 +730,7 @@ def _has_recovered(
     """Return whether all tasks of a paused update are healthy, and have been for long."""
     if not views or any(view.old is not None or not view.is_well for view in views.values()):
         return False
-    return all(_is_stable(context, record, item) for items in held.values() for item in items)
+    return all(_has_run_stably(context, record, item) for items in held.values() for item in items)
 
 
 def _rollback_blocker(context: PlanningContext, key: ServiceKey, rollout: RolloutVerdict) -> str:
@@ -672,28 +745,7 @@ def _rollback_blocker(context: PlanningContext, key: ServiceKey, rollout: Rollou
     )
 
 
-def _slot_views(
-    context: PlanningContext,
-    key: ServiceKey,
-    target: ServiceRevision,
-    wanted: Iterable[int],
-    stored: RolloutVerdict | None,
-) -> dict[int, SlotView]:
-    """Return the slots as a rollout sees them; empty if there is no rollout, and none is due."""
-    held = context.held.get(key, {})
-    is_open = stored is not None and stored.state in _UNFINISHED_ROLLOUT_STATES
-    if not is_open and all(
-        item.task.service_revision == target for items in held.values() for item in items
-    ):
-        return {}
-    is_long = stored is not None and stored.canary is not None and stored.canary.step > 0
-    return {
-        number: _slot_view(context, key, target, held.get(number, []), is_long=is_long)
-        for number in wanted
-    }
-
-
-def _note_rollout(
+def _record_rollout_change(
     plan: ServicePlan,
     key: ServiceKey,
     verdict: RolloutVerdict | None,
@@ -707,58 +759,7 @@ def _note_rollout(
         plan.notes.append(Note(subject_of(key), f"its update has stopped: {verdict.message}"))
 
 
-def _slot_view(
-    context: PlanningContext,
-    key: ServiceKey,
-    target: ServiceRevision,
-    items: list[AssignedTask],
-    *,
-    is_long: bool,
-) -> SlotView:
-    """Return a slot as a rollout sees it. With `is_long`, a host reboot is not a failure."""
-    live = [item for item in items if not item.task.stop]
-    new, old = [], []
-    for item in live:
-        if not context.matches_revision(item, target):
-            if not context.has_reported_end(item):
-                old.append(item.task.service_revision)
-        elif not context.is_given_up(item):
-            new.append(item)
-    attempts = [attempt for item in new if (attempt := context.attempt(item))]
-    record = context.snapshot.service_revision(key, target)
-    may_pause = is_long or (record is not None and record.spec_entry.sleeps)
-    failed = [attempt for attempt in attempts if _has_failed(attempt, may_pause=may_pause)]
-    has_done = False
-    if record is not None and record.spec.task.restart.condition is RestartCondition.NONE:
-        has_done = any(attempt.state is AttemptState.COMPLETED for attempt in attempts)
-        failed = [] if has_done else failed  # it had to run once, and has
-    return SlotView(
-        max(old, default=None),
-        bool(new),
-        has_done
-        or any(context.serves(item) for item in new)
-        or any(attempt.is_asleep for attempt in attempts),
-        bool(failed),
-        next((attempt.reason for attempt in failed if attempt.reason), ""),
-        any(attempt.state is AttemptState.REJECTED for attempt in failed),
-    )
-
-
-def _has_failed(attempt: AttemptReport, *, may_pause: bool) -> bool:
-    """Return whether a new task has failed at least once, even if its node restarted it.
-
-    With `may_pause`, a restart after sleeping or after a host reboot is not a failure.
-    """
-    if attempt.is_asleep:
-        return False
-    has_ended = attempt.state in TERMINAL_ATTEMPT_STATES or attempt.attempt > 1
-    if may_pause and has_ended:
-        is_over = attempt.state in TERMINAL_ATTEMPT_STATES and not attempt.next_attempt_unix_s
-        has_ended = is_over or attempt.restarts > 0
-    return has_ended or attempt.health is Health.UNHEALTHY
-
-
-def _kept_revisions(
+def _revisions_of_waiting_slots(
     context: PlanningContext,
     key: ServiceKey,
     step: RolloutStep,
@@ -804,7 +805,7 @@ def _plan_job(
     key = base.key.service_key
     held = context.held.get(key, {})
     allowed = record.spec.mode.parallel_max or len(wanted)
-    under_way = sum(_is_in_progress(context, held.get(number, [])) for number in wanted)
+    under_way = sum(_has_unfinished_task(context, held.get(number, [])) for number in wanted)
     has_first = False
     for number, node_id in sorted(wanted.items()):
         slot_key, items = replace(base.key, slot=number), held.get(number, [])
@@ -812,7 +813,7 @@ def _plan_job(
         if verdict and context.are_revisions_equivalent(
             key, verdict.service_revision, record.revision
         ):
-            if _is_superseded(context, verdict, items):
+            if _is_job_result_superseded(context, verdict, items):
                 plan.verdicts.append(VerdictDrop(verdict, "another revision has started since"))
             else:
                 plan.ends += stop_or_forget_tasks(context, items, ActionReason.JOB_DONE)
@@ -821,7 +822,7 @@ def _plan_job(
         if ended is not None:
             plan.verdicts.append(VerdictPut(ended, ActionReason.JOB_DONE.value))
             continue
-        is_going = _is_in_progress(context, items)
+        is_going = _has_unfinished_task(context, items)
         may_begin = base.may_begin and (is_going or under_way < allowed)
         may_begin &= not (is_open and has_first)
         slot = replace(
@@ -844,7 +845,7 @@ def _plan_job(
             plan.verdicts.append(VerdictDrop(verdict, "slot no longer wanted"))
 
 
-def _is_superseded(
+def _is_job_result_superseded(
     context: PlanningContext, verdict: JobVerdict, items: list[AssignedTask]
 ) -> bool:
     """Return whether another revision started after a result, as when a migration is reverted."""
@@ -856,7 +857,7 @@ def _is_superseded(
     )
 
 
-def _is_in_progress(context: PlanningContext, items: list[AssignedTask]) -> bool:
+def _has_unfinished_task(context: PlanningContext, items: list[AssignedTask]) -> bool:
     return any(not item.task.stop and not context.has_reported_end(item) for item in items)
 
 

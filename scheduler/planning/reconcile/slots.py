@@ -49,7 +49,7 @@ _PLANNED_MOVE_REASONS = frozenset(
 )
 
 
-class _LastHealth(enum.IntEnum):
+class _LastReportedHealth(enum.IntEnum):
     """What a task's last report says, however old it is; a higher value is better."""
 
     NOT_READY = 0
@@ -109,10 +109,10 @@ class SteadySlotCheck:
         self, context: PlanningContext, spec: ServiceSpec, revision: ServiceRevision
     ) -> None:
         """Check slots whose tasks should run `revision`."""
-        self._situation = context
+        self._context = context
         self._spec = spec
         self._revision = revision
-        self._leaving = context.leaving
+        self._departures_by_task = context.leaving
         self._may_stay_by_node: dict[NodeId, bool] = {}
 
     def needs_nothing(self, items: list[AssignedTask], pinned_to: NodeId | None) -> bool:
@@ -127,7 +127,7 @@ class SteadySlotCheck:
         node_id, task = items[0].node_id, items[0].task
         if task.service_revision != self._revision or task.stop:
             return False
-        if self._leaving and task.task_id in self._leaving:
+        if self._departures_by_task and task.task_id in self._departures_by_task:
             return False
         if pinned_to is not None and pinned_to != node_id:
             return False
@@ -138,7 +138,7 @@ class SteadySlotCheck:
 
     def _may_stay_on(self, node_id: NodeId) -> bool:
         """Return whether a task of the service may stay on a node."""
-        context = self._situation
+        context = self._context
         return (
             context.is_registered(node_id)
             and not context.is_down(node_id)
@@ -146,7 +146,7 @@ class SteadySlotCheck:
             and not context.is_isolated(node_id)
             and not context.is_engine_unavailable(node_id)
             and not (self._spec.dray.singleton and context.has_lapsed(node_id))
-            and _may_stay(context, self._spec, node_id)
+            and _is_node_still_eligible(context, self._spec, node_id)
         )
 
 
@@ -166,10 +166,10 @@ def plan_slot(
         context, leaving, ActionReason.ENDED, is_singleton=slot.is_singleton
     )
     if not live:
-        return ends, _create(context, slot, leaving)
-    live.sort(key=lambda item: _keep_priority(context, slot, item), reverse=True)  # stable
+        return ends, _create_task_if_allowed(context, slot, leaving)
+    live.sort(key=lambda item: _task_retention_rank(context, slot, item), reverse=True)  # stable
     keep, *others = live
-    standbys = _choose_standbys(context, slot, keep, others)
+    standbys = _choose_standby_tasks(context, slot, keep, others)
     for item in others:
         if item not in standbys:
             is_beaten = context.serves(keep) and not context.serves(item)
@@ -180,7 +180,7 @@ def plan_slot(
         return ends, []
     if slot.is_singleton:
         return _replace_singleton(context, slot, keep, items, ends)
-    return ends, _move(context, slot, keep)
+    return ends, _move_task_if_needed(context, slot, keep)
 
 
 def first_task(
@@ -237,7 +237,9 @@ def _is_exited_old_task(context: PlanningContext, slot: Slot, item: AssignedTask
     )
 
 
-def _keep_priority(context: PlanningContext, slot: Slot, item: AssignedTask) -> tuple[int, ...]:
+def _task_retention_rank(
+    context: PlanningContext, slot: Slot, item: AssignedTask
+) -> tuple[int, ...]:
     """Return the rank of a task among several of one slot, before (epoch, task id).
 
     A task that need not be replaced wins, since ids within an epoch do not tell which of two is
@@ -249,20 +251,22 @@ def _keep_priority(context: PlanningContext, slot: Slot, item: AssignedTask) -> 
     return (
         is_present and reason is None,
         context.serves(item),
-        _last_health(context, item) if is_present or may_return else _LastHealth.NOT_READY,
+        _last_reported_health(context, item)
+        if is_present or may_return
+        else _LastReportedHealth.NOT_READY,
         is_present,
         not context.has_ended(item, is_singleton=slot.is_singleton),
     )
 
 
-def _last_health(context: PlanningContext, item: AssignedTask) -> _LastHealth:
+def _last_reported_health(context: PlanningContext, item: AssignedTask) -> _LastReportedHealth:
     attempt = context.attempt(item)
     if attempt is None:
-        return _LastHealth.UNKNOWN
-    return _LastHealth.READY if is_ready(attempt) else _LastHealth.NOT_READY
+        return _LastReportedHealth.UNKNOWN
+    return _LastReportedHealth.READY if is_ready(attempt) else _LastReportedHealth.NOT_READY
 
 
-def _choose_standbys(
+def _choose_standby_tasks(
     context: PlanningContext, slot: Slot, keep: AssignedTask, others: list[AssignedTask]
 ) -> list[AssignedTask]:
     """Return the tasks that stay beside the one to keep until it serves."""
@@ -282,14 +286,18 @@ def _choose_standbys(
     if serving := [item for item in candidates if context.serves(item)]:
         return serving[:1]
     maybe_healthy = [
-        item for item in candidates if _last_health(context, item) is not _LastHealth.NOT_READY
+        item
+        for item in candidates
+        if _last_reported_health(context, item) is not _LastReportedHealth.NOT_READY
     ]
     if maybe_healthy or _reason_to_move(context, slot, keep) is not None:
         return maybe_healthy
     return candidates[:1]  # it may become ready before the one to keep
 
 
-def _create(context: PlanningContext, slot: Slot, leaving: list[AssignedTask]) -> list[Action]:
+def _create_task_if_allowed(
+    context: PlanningContext, slot: Slot, leaving: list[AssignedTask]
+) -> list[Action]:
     """Return the new task of a slot without a live one, once the order allows it."""
     if not slot.may_begin:
         return []
@@ -341,10 +349,10 @@ def _replace_singleton(
         return ends, []
     others = [item for item in items if item is not keep]
     is_alone = all(context.has_ended(item, is_singleton=True) for item in others)
-    return ends, _move(context, slot, keep) if is_alone else []
+    return ends, _move_task_if_needed(context, slot, keep) if is_alone else []
 
 
-def _move(context: PlanningContext, slot: Slot, keep: AssignedTask) -> list[Action]:
+def _move_task_if_needed(context: PlanningContext, slot: Slot, keep: AssignedTask) -> list[Action]:
     """Return the move of a slot's only live task, if there is a reason for it."""
     reason = _reason_to_move(context, slot, keep)
     if reason is None:
@@ -406,13 +414,13 @@ def _reason_to_move(
         return ActionReason.NODE_DRAINED
     if context.is_isolated(item.node_id) and (slot.may_leave or not slot.is_shared):
         return ActionReason.NODE_ISOLATED
-    if slot.spec is not None and not _may_stay(context, slot.spec, item.node_id):
+    if slot.spec is not None and not _is_node_still_eligible(context, slot.spec, item.node_id):
         return ActionReason.NODE_UNSUITABLE
     leaving = context.leaving.get(item.task.task_id)
     return leaving.reason if leaving is not None and slot.may_leave else None
 
 
-def _may_stay(context: PlanningContext, spec: ServiceSpec, node_id: NodeId) -> bool:
+def _is_node_still_eligible(context: PlanningContext, spec: ServiceSpec, node_id: NodeId) -> bool:
     """Return whether a node still suits a service; True if the node is unknown."""
     record, node = context.snapshot.nodes.get(node_id), context.node(node_id)
     if record is None or node is None or node.info is None:

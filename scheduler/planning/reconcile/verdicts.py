@@ -42,8 +42,8 @@ from dray.scheduler.store.core.records import (
 
 __all__ = ["housekeeping_changes", "verdict_key"]
 
-_SKEW_MAX_S: Final = 60.0  # between the clocks of two leaders
-_GONE_REASON: Final = "its subject is gone"
+_CLOCK_SKEW_MAX_S: Final = 60.0  # between the clocks of two leaders
+_SUBJECT_DELETED_REASON: Final = "its subject is gone"
 
 
 def housekeeping_changes(context: PlanningContext) -> list[VerdictChange]:
@@ -66,10 +66,10 @@ def verdict_key(change: VerdictChange) -> str:
         case RunPut(record) | RunDrop(record):
             return service_key(ServiceKey(record.project, record.spec.name))
         case VerdictPut(verdict) | VerdictDrop(verdict):
-            return _key_of(verdict)
+            return _store_key_of_verdict(verdict)
 
 
-def _key_of(verdict: Verdict) -> str:
+def _store_key_of_verdict(verdict: Verdict) -> str:
     match verdict:
         case CronVerdict():
             return cron_key(verdict.service)
@@ -100,8 +100,8 @@ def _node_verdict_changes(context: PlanningContext) -> Iterable[VerdictChange]:
         if context.is_registered(node_id):
             continue
         if node_id not in context.snapshot.assignments:
-            yield VerdictDrop(stored[node_id], _GONE_REASON)
-        elif not 0 < stored[node_id].down_since_unix_s <= context.now_unix_s + _SKEW_MAX_S:
+            yield VerdictDrop(stored[node_id], _SUBJECT_DELETED_REASON)
+        elif not 0 < stored[node_id].down_since_unix_s <= context.now_unix_s + _CLOCK_SKEW_MAX_S:
             # The scheduler that removed it has another clock, or this one was ahead.
             yield VerdictPut(NodeVerdict(node_id, context.now_unix_s), "node removed")
 
@@ -117,10 +117,10 @@ def _obsolete_rollouts_and_results(context: PlanningContext) -> Iterable[Verdict
     unreadable = context.damage.projects
     for key, rollout in sorted(context.snapshot.rollouts.items()):
         if key not in services and key.project not in unreadable:
-            yield VerdictDrop(rollout, _GONE_REASON)
+            yield VerdictDrop(rollout, _SUBJECT_DELETED_REASON)
     for slot, verdict in sorted(context.snapshot.job_verdicts.items()):
         if slot.service_key not in services and slot.project not in unreadable:
-            yield VerdictDrop(verdict, _GONE_REASON)
+            yield VerdictDrop(verdict, _SUBJECT_DELETED_REASON)
 
 
 def _obsolete_job_records(context: PlanningContext) -> Iterable[VerdictChange]:
@@ -134,4 +134,4 @@ def _obsolete_job_records(context: PlanningContext) -> Iterable[VerdictChange]:
             yield VerdictDrop(cron_verdict, "it does not run by the clock")
     for (key, _), verdict in sorted(context.snapshot.run_verdicts.items()):
         if key not in services and key.project not in unreadable:
-            yield VerdictDrop(verdict, _GONE_REASON)
+            yield VerdictDrop(verdict, _SUBJECT_DELETED_REASON)

@@ -136,44 +136,64 @@ def advance_rollout(
     if verdict is None:
         if not has_old:
             return RolloutStep(None, target)
-        verdict = _begin(record, last, slots, now_unix_s, by_degrees=begins_by_degrees)
+        verdict = _start_rollout(record, last, slots, now_unix_s, by_degrees=begins_by_degrees)
     elif verdict.state is RolloutState.COMPLETED and any(
         view.old is not None and not view.has_new for view in slots.values()
     ):  # with start-first an old task stays beside a failing new one
-        verdict = _begin(record, verdict, slots, now_unix_s)
+        verdict = _start_rollout(record, verdict, slots, now_unix_s)
     if verdict.state is RolloutState.PAUSED:
-        return RolloutStep(verdict, target, _waiting_slots(slots, verdict))
+        return RolloutStep(verdict, target, _slots_awaiting_update(slots, verdict))
     if verdict.state not in ACTIVE_ROLLOUT_STATES:
         return RolloutStep(verdict, target)
-    is_back = verdict.state is RolloutState.ROLLING_BACK
-    if not slots and not is_back:  # scaled to zero, or its nodes are away
+    is_rollback = verdict.state is RolloutState.ROLLING_BACK
+    if not slots and not is_rollback:  # scaled to zero, or its nodes are away
         return RolloutStep(replace(verdict, batches=(), failed_slots=()), target)
-    if not is_back and verdict.canary is not None and verdict.canary.step:
+    if not is_rollback and verdict.canary is not None and verdict.canary.step:
         result = _advance_canary(record, verdict, slots, now_unix_s, traffic, no_way_back, awaits)
         if isinstance(result, RolloutStep):
             return result
         verdict = result
-    policy = record.spec.rollback if is_back else record.spec.update
-    if verdict.canary is not None and policy.failure_action is FailureAction.PAUSE and not is_back:
+    return _advance_rolling_update(record, verdict, target, slots, now_unix_s, no_way_back, awaits)
+
+
+def _advance_rolling_update(
+    record: ServiceRecord,
+    verdict: RolloutVerdict,
+    target: ServiceRevision,
+    slots: Mapping[int, SlotView],
+    now_unix_s: float,
+    no_way_back: str,
+    awaits: str,
+) -> RolloutStep:
+    """Apply the failure policy if too many new tasks have failed; otherwise advance the batches."""
+    is_rollback = verdict.state is RolloutState.ROLLING_BACK
+    policy = record.spec.rollback if is_rollback else record.spec.update
+    if (
+        verdict.canary is not None
+        and policy.failure_action is FailureAction.PAUSE
+        and not is_rollback
+    ):
         policy = replace(policy, failure_action=FailureAction.ROLLBACK)
-    verdict = _count_failures(verdict, slots)
+    verdict = _with_failed_slots(verdict, slots)
     failed_views = [slots[number] for number in verdict.failed_slots if number in slots]
-    has_way_back = not is_back and not no_way_back
+    has_way_back = not is_rollback and not no_way_back
     is_refused = has_way_back and any(view.was_refused for view in failed_views)
     if is_refused:
         policy = replace(policy, failure_action=FailureAction.ROLLBACK)
     if is_refused or _exceeds_failure_ratio(verdict, policy, len(slots)):
         reason = next((view.why for view in failed_views), "")
-        failed = _fail(verdict, policy, reason, no_way_back=no_way_back, now_unix_s=now_unix_s)
+        failed = _apply_failure_action(
+            verdict, policy, reason, no_way_back=no_way_back, now_unix_s=now_unix_s
+        )
         if failed is not None:  # the next step handles the rollback, with its own target
-            return RolloutStep(failed, target, _waiting_slots(slots, failed), now_unix_s)
-    if not is_back:
+            return RolloutStep(failed, target, _slots_awaiting_update(slots, failed), now_unix_s)
+    if not is_rollback:
         verdict = replace(verdict, message=awaits)
-    is_held = bool(awaits) and not is_back
+    is_held = bool(awaits) and not is_rollback
     return _advance_batches(verdict, policy, target, slots, now_unix_s, is_held=is_held)
 
 
-def _begin(
+def _start_rollout(
     record: ServiceRecord,
     last: RolloutVerdict | None,
     slots: Mapping[int, SlotView],
@@ -272,11 +292,11 @@ def _advance_batches(
     # An earlier leader's clock may have been ahead: clip its times, or the rollout would wait.
     batches = [
         replace(entry, settled_unix_s=min(entry.settled_unix_s, now_unix_s))
-        if entry.settled_unix_s or not _is_settled(entry, verdict, slots)
+        if entry.settled_unix_s or not _is_batch_finished(entry, verdict, slots)
         else replace(entry, settled_unix_s=now_unix_s)
         for entry in verdict.batches
     ]
-    remaining = _remaining_slots(verdict, batches, slots)
+    remaining = _slots_for_next_batches(verdict, batches, slots)
     wake_at: float | None = None
     is_settled = all(entry.settled_unix_s for entry in batches)
     settled = max((entry.settled_unix_s for entry in batches), default=now_unix_s)
@@ -285,7 +305,7 @@ def _advance_batches(
         if is_held:
             pass  # the next step comes when the wait is over
         elif now_unix_s >= due:
-            size = (policy.parallelism or len(remaining)) - _count_in_progress(
+            size = (policy.parallelism or len(remaining)) - _count_slots_being_replaced(
                 verdict, batches, slots
             )
             if size > 0:
@@ -297,10 +317,10 @@ def _advance_batches(
     elif batches:
         due = settled + policy.monitor_s
         if now_unix_s >= due:
-            return RolloutStep(_finish(verdict), target)
+            return RolloutStep(_finish_rollout(verdict), target)
         wake_at = due
     elif verdict.state is RolloutState.ROLLING_BACK:  # nothing had to be restored
-        return RolloutStep(_finish(verdict), target)
+        return RolloutStep(_finish_rollout(verdict), target)
     else:  # tasks without a batch are monitored as one
         batches.append(RolloutBatch(tuple(sorted(slots))))
     recent = [
@@ -309,7 +329,7 @@ def _advance_batches(
         if not batch.settled_unix_s or now_unix_s < batch.settled_unix_s + policy.monitor_s
     ]
     verdict = replace(verdict, batches=_merge_oldest_batches([*recent, *batches[-1:]]))
-    return RolloutStep(verdict, target, _waiting_slots(slots, verdict), wake_at)
+    return RolloutStep(verdict, target, _slots_awaiting_update(slots, verdict), wake_at)
 
 
 def _merge_oldest_batches(batches: list[RolloutBatch]) -> tuple[RolloutBatch, ...]:
@@ -325,14 +345,16 @@ def _merge_oldest_batches(batches: list[RolloutBatch]) -> tuple[RolloutBatch, ..
     return (RolloutBatch(slots, max(settled) if all(settled) else 0.0), *kept)
 
 
-def _finish(verdict: RolloutVerdict) -> RolloutVerdict:
-    is_back = verdict.state is RolloutState.ROLLING_BACK
-    state = RolloutState.ROLLED_BACK if is_back else RolloutState.COMPLETED
-    message = verdict.message if is_back else ""
+def _finish_rollout(verdict: RolloutVerdict) -> RolloutVerdict:
+    is_rollback = verdict.state is RolloutState.ROLLING_BACK
+    state = RolloutState.ROLLED_BACK if is_rollback else RolloutState.COMPLETED
+    message = verdict.message if is_rollback else ""
     return replace(verdict, state=state, batches=(), message=message)
 
 
-def _waiting_slots(slots: Mapping[int, SlotView], verdict: RolloutVerdict) -> frozenset[int]:
+def _slots_awaiting_update(
+    slots: Mapping[int, SlotView], verdict: RolloutVerdict
+) -> frozenset[int]:
     """Return the slots that must keep their task: they are in no batch, and have no new task."""
     begun = {number for batch in verdict.batches for number in batch.slots}
     return frozenset(
@@ -342,7 +364,7 @@ def _waiting_slots(slots: Mapping[int, SlotView], verdict: RolloutVerdict) -> fr
     )
 
 
-def _remaining_slots(
+def _slots_for_next_batches(
     verdict: RolloutVerdict, batches: list[RolloutBatch], slots: Mapping[int, SlotView]
 ) -> list[int]:
     begun = {number for batch in batches for number in batch.slots} | set(verdict.failed_slots)
@@ -353,7 +375,7 @@ def _remaining_slots(
     )
 
 
-def _count_in_progress(
+def _count_slots_being_replaced(
     verdict: RolloutVerdict, batches: list[RolloutBatch], slots: Mapping[int, SlotView]
 ) -> int:
     """Return the number of slots that are being replaced: their new tasks do not serve yet.
@@ -370,7 +392,7 @@ def _count_in_progress(
     )
 
 
-def _is_settled(
+def _is_batch_finished(
     batch: RolloutBatch, verdict: RolloutVerdict, slots: Mapping[int, SlotView]
 ) -> bool:
     """Return whether every slot of a batch serves, has failed, or is no longer wanted."""
@@ -380,7 +402,7 @@ def _is_settled(
     )
 
 
-def _count_failures(verdict: RolloutVerdict, slots: Mapping[int, SlotView]) -> RolloutVerdict:
+def _with_failed_slots(verdict: RolloutVerdict, slots: Mapping[int, SlotView]) -> RolloutVerdict:
     watched = {number for batch in verdict.batches for number in batch.slots}
     failed = {number for number in watched if number in slots and slots[number].has_failed}
     failed |= slots.keys() & set(verdict.failed_slots)  # removed slots no longer count
@@ -391,7 +413,7 @@ def _exceeds_failure_ratio(verdict: RolloutVerdict, policy: UpdatePolicy, total:
     return len(verdict.failed_slots) > policy.failure_ratio_max * total
 
 
-def _fail(
+def _apply_failure_action(
     verdict: RolloutVerdict,
     policy: UpdatePolicy,
     reason: str,
@@ -402,12 +424,12 @@ def _fail(
     """Return the state of a failed rollout; None: it continues."""
     service = verdict.service.service
     slot_names = ", ".join(f"{service}.{number}" for number in verdict.failed_slots[:5])
-    is_back = verdict.state is RolloutState.ROLLING_BACK
-    revision = verdict.from_revision if is_back else verdict.to_revision
+    is_rollback = verdict.state is RolloutState.ROLLING_BACK
+    revision = verdict.from_revision if is_rollback else verdict.to_revision
     message = f"revision {revision} failed at {slot_names}{f': {reason}' if reason else ''}"
     if policy.failure_action is FailureAction.CONTINUE:
         return None
-    if policy.failure_action is FailureAction.ROLLBACK and not is_back and not no_way_back:
+    if policy.failure_action is FailureAction.ROLLBACK and not is_rollback and not no_way_back:
         return replace(
             verdict,
             state=RolloutState.ROLLING_BACK,
@@ -416,7 +438,7 @@ def _fail(
             failed_slots=(),
             message=message,
         )
-    if policy.failure_action is FailureAction.ROLLBACK and not is_back:
+    if policy.failure_action is FailureAction.ROLLBACK and not is_rollback:
         message += f"; revision {verdict.from_revision} {no_way_back}"
     # Slots in batches may be replaced; a stopped rollout replaces none.
     return replace(verdict, state=RolloutState.PAUSED, batches=(), message=message)

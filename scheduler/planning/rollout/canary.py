@@ -179,7 +179,7 @@ def advance_canary(
         canary, verdict, traffic, now_unix_s
     ):
         return CanaryProgress(verdict, errors=errors)
-    verdict = _refresh_baseline(verdict, traffic, now_unix_s)
+    verdict = _refresh_request_baseline(verdict, traffic, now_unix_s)
     steps = stages(canary)
     while 0 < verdict.step <= len(steps):  # the file may have fewer by now
         stage = steps[verdict.step - 1]
@@ -190,24 +190,27 @@ def advance_canary(
             return CanaryProgress(verdict, beside, failed=failed)
         is_open = not traffic.tasks.closed_port and not traffic.tasks.is_unmeasured
         if not verdict.since_unix_s and is_open and all(slots[slot].is_well for slot in beside):
-            verdict = _apply_share(verdict, stage, traffic, now_unix_s)
+            verdict = _shift_traffic(verdict, stage, traffic, now_unix_s)
         is_promoted = verdict.step == traffic.promoted_step
         if is_promoted and stage.pause_s is not None:
             break
         due = math.inf if stage.pause_s is None else verdict.since_unix_s + stage.pause_s
         is_due = bool(verdict.since_unix_s) and now_unix_s >= due
-        awaits = _awaited_evidence(canary, verdict, traffic, is_due=is_due)
+        awaits = _describe_step_wait(canary, verdict, traffic, is_due=is_due)
         if not verdict.since_unix_s or awaits or not (is_promoted or is_due):
             wake_times = [due] if verdict.since_unix_s and now_unix_s < due < math.inf else []
             if awaits or not is_open or (verdict.percent and traffic.is_counted):
                 wake_times.append(now_unix_s + POLL_INTERVAL_S)
-            old_min, wake_at = _old_min(canary, stage, len(slots)), min(wake_times, default=None)
+            old_min, wake_at = (
+                _old_tasks_needed(canary, stage, len(slots)),
+                min(wake_times, default=None),
+            )
             return CanaryProgress(verdict, beside, old_min, wake_at_unix_s=wake_at, awaits=awaits)
         verdict = replace(verdict, step=verdict.step + 1, since_unix_s=0.0)
     return CanaryProgress(replace(verdict, step=0))
 
 
-def _awaited_evidence(
+def _describe_step_wait(
     canary: Canary, verdict: CanaryVerdict, traffic: Traffic, *, is_due: bool
 ) -> str:
     """Return what a step waits for besides time and the start of its tasks; empty: nothing."""
@@ -235,14 +238,14 @@ def _closed_port_error(
     return f"a replica did not listen on port {port} within {timeout_s:g} s"
 
 
-def _old_min(canary: Canary, stage: Stage, slots: int) -> int:
+def _old_tasks_needed(canary: Canary, stage: Stage, slots: int) -> int:
     """Return how many old tasks the traffic needs: each may get somewhat more than usual."""
     if canary.is_blue_green:
         return slots
     return math.ceil((100 - stage.percent) / 100 * slots / OVERLOAD_MAX)
 
 
-def _apply_share(
+def _shift_traffic(
     verdict: CanaryVerdict, stage: Stage, traffic: Traffic, now_unix_s: float
 ) -> CanaryVerdict:
     """Return the state of a step whose tasks all serve: the new revision gets its share."""
@@ -255,7 +258,9 @@ def _apply_share(
     )
 
 
-def _refresh_baseline(verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float) -> CanaryVerdict:
+def _refresh_request_baseline(
+    verdict: CanaryVerdict, traffic: Traffic, now_unix_s: float
+) -> CanaryVerdict:
     """Return the state with a new baseline, if the current one is old."""
     if now_unix_s < verdict.based_unix_s + BASELINE_MIN_AGE_S:
         return verdict

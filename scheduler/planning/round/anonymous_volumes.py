@@ -25,10 +25,10 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["home_nodes", "place_at_home"]
 
-_Begin: TypeAlias = CreateTask | MoveTask
-_Placed: TypeAlias = tuple[list[TaskGroup], PlacementResult]
+_StartAction: TypeAlias = CreateTask | MoveTask
+_GroupsAndPlacement: TypeAlias = tuple[list[TaskGroup], PlacementResult]
 
-_IN_PLACE: Final = frozenset(
+_SAME_NODE_REASONS: Final = frozenset(
     {ActionReason.NEW_SLOT, ActionReason.NEW_REVISION, ActionReason.ROLLED_BACK, ActionReason.ENDED}
 )
 
@@ -53,11 +53,11 @@ def home_nodes(snapshot: Snapshot, observed: Observed, plan: Plan) -> dict[SlotK
 
 
 def place_at_home(
-    wanted: Sequence[_Begin],
+    wanted: Sequence[_StartAction],
     homes: Mapping[SlotKey, Sequence[NodeId]],
     plan: Plan,
-    place: Callable[[Sequence[_Begin]], _Placed],
-) -> _Placed:
+    place: Callable[[Sequence[_StartAction]], _GroupsAndPlacement],
+) -> _GroupsAndPlacement:
     """Place new tasks; those that do not fit beside their volumes go to any node.
 
     Args:
@@ -90,13 +90,17 @@ def place_at_home(
 
 
 def _restrict_to_volume_nodes(
-    wanted: Sequence[_Begin],
+    wanted: Sequence[_StartAction],
     homes: Mapping[SlotKey, Sequence[NodeId]],
 ) -> Iterator[CreateTask]:
     """Yield the actions that are free to go to their volumes, restricted to that node."""
     for action in wanted:
         nodes = homes.get(action.slot)
-        if not nodes or not isinstance(action, CreateTask) or action.reason not in _IN_PLACE:
+        if (
+            not nodes
+            or not isinstance(action, CreateTask)
+            or action.reason not in _SAME_NODE_REASONS
+        ):
             continue
         if action.pinned_to is not None or action.household is not None:
             continue

@@ -64,28 +64,28 @@ class DirtyProjects:
         Args:
             tasks_max: Limit of the tasks that a round covers, unless one project has more.
         """
-        self._tasks_max = tasks_max
+        self._round_tasks_max = tasks_max
         self._task_index = TaskIndex()
-        self._snapshot: Snapshot | None = None
-        self._nodes: dict[NodeId, _NodeFingerprint] = {}
-        self._attempts: Mapping[TaskId, AttemptReport] = _NO_REPORTS
+        self._last_snapshot: Snapshot | None = None
+        self._node_fingerprints: dict[NodeId, _NodeFingerprint] = {}
+        self._last_attempts: Mapping[TaskId, AttemptReport] = _NO_REPORTS
         # Projects that have to be planned; each dictionary is a queue without repetitions.
-        self._urgent: dict[str, None] = {}
-        self._changed: dict[str, None] = {}
-        self._sweep_queue: dict[str, None] = {}
-        self._waiting: set[str] = set()
-        self._timed: set[str] = set()
-        self._clock_steps = 0
+        self._urgent_projects: dict[str, None] = {}
+        self._changed_projects: dict[str, None] = {}
+        self._full_pass_projects: dict[str, None] = {}
+        self._projects_with_pending_tasks: set[str] = set()
+        self._projects_with_wakeup: set[str] = set()
+        self._clock_jump_count = 0
 
     @property
     def has_more(self) -> bool:
         """Whether projects are left that did not fit into the last round."""
-        return bool(self._urgent or self._changed or self._sweep_queue)
+        return bool(self._urgent_projects or self._changed_projects or self._full_pass_projects)
 
     @property
     def is_sweeping(self) -> bool:
         """Whether planning all projects is not finished yet."""
-        return bool(self._sweep_queue)
+        return bool(self._full_pass_projects)
 
     def tasks(self) -> TaskIndex:
         """Return the assigned tasks that the last round was planned from, for other threads."""
@@ -107,28 +107,31 @@ class DirtyProjects:
             is_time: The time that a plan has named has come.
         """
         touched = self._task_index.update(snapshot)
-        before, self._snapshot = self._snapshot, snapshot
+        before, self._last_snapshot = self._last_snapshot, snapshot
         nodes = self._changed_nodes(snapshot, observed)
         for node_id in nodes:
-            _enqueue(self._urgent, {key.project for key in self._task_index.services_on(node_id)})
-        _enqueue(self._changed, {key.project for key in touched})
+            _enqueue(
+                self._urgent_projects,
+                {key.project for key in self._task_index.services_on(node_id)},
+            )
+        _enqueue(self._changed_projects, {key.project for key in touched})
         if before is not None:
-            _enqueue(self._changed, _stored_changes(before, snapshot))
-        _enqueue(self._changed, self._projects_with_new_reports(observed))
+            _enqueue(self._changed_projects, _projects_changed_in_store(before, snapshot))
+        _enqueue(self._changed_projects, self._projects_with_new_reports(observed))
         if nodes:
-            _enqueue(self._changed, _global_projects(snapshot))
+            _enqueue(self._changed_projects, _projects_with_global_services(snapshot))
         if nodes or touched:
-            _enqueue(self._changed, self._waiting)
-        is_clock_set, self._clock_steps = (
-            observed.clock_steps != self._clock_steps,
+            _enqueue(self._changed_projects, self._projects_with_pending_tasks)
+        is_clock_set, self._clock_jump_count = (
+            observed.clock_steps != self._clock_jump_count,
             observed.clock_steps,
         )
         if is_time or is_clock_set:
-            _enqueue(self._changed, self._timed)
-            self._timed = set()
+            _enqueue(self._changed_projects, self._projects_with_wakeup)
+            self._projects_with_wakeup = set()
         if before is None or is_full or before.cluster != snapshot.cluster:
             _enqueue(
-                self._sweep_queue,
+                self._full_pass_projects,
                 {key.project for key in chain(snapshot.services, self._task_index)},
             )
         projects = self._select_projects(snapshot)
@@ -149,20 +152,20 @@ class DirtyProjects:
         """
         assert scope.services is not None, "not from here"
         projects = {key.project for key in scope.services}
-        self._waiting -= projects
-        self._waiting |= {slot.project for slot in waiting}
-        self._timed |= projects if "" in timed else timed
-        for queue in (self._urgent, self._changed, self._sweep_queue):
+        self._projects_with_pending_tasks -= projects
+        self._projects_with_pending_tasks |= {slot.project for slot in waiting}
+        self._projects_with_wakeup |= projects if "" in timed else timed
+        for queue in (self._urgent_projects, self._changed_projects, self._full_pass_projects):
             for project in projects:
                 queue.pop(project, None)
-        _enqueue(self._changed, left)
+        _enqueue(self._changed_projects, left)
 
     def _select_projects(self, snapshot: Snapshot) -> set[str]:
         """Return the projects of the next round, and forget those that no longer exist."""
-        queues = (self._urgent, self._changed, self._sweep_queue)
+        queues = (self._urgent_projects, self._changed_projects, self._full_pass_projects)
         if not self.has_more:
             return set()
-        sizes = self._sizes(snapshot)
+        sizes = self._task_counts_by_project(snapshot)
         selected: set[str] = set()
         size = 0
         for queue in queues:
@@ -171,13 +174,13 @@ class DirtyProjects:
             for project in queue:
                 if project in selected:
                     continue
-                if selected and size + sizes[project] > self._tasks_max:
+                if selected and size + sizes[project] > self._round_tasks_max:
                     return selected
                 selected.add(project)
                 size += sizes[project]
         return selected
 
-    def _sizes(self, snapshot: Snapshot) -> Counter[str]:
+    def _task_counts_by_project(self, snapshot: Snapshot) -> Counter[str]:
         """Return the number of tasks that every project has, or should have."""
         sizes: Counter[str] = Counter()
         for key, record in snapshot.services.items():
@@ -191,7 +194,7 @@ class DirtyProjects:
 
     def _projects_with_new_reports(self, observed: Observed) -> set[str]:
         """Return the projects whose tasks have new reports."""
-        before, self._attempts = self._attempts, observed.attempts
+        before, self._last_attempts = self._last_attempts, observed.attempts
         if before is observed.attempts:
             return set()
         task_ids = changed_keys(before, observed.attempts)
@@ -203,7 +206,7 @@ class DirtyProjects:
         fingerprints = {
             node_id: _node_fingerprint(snapshot, observed, node_id) for node_id in snapshot.nodes
         }
-        before, self._nodes = self._nodes, fingerprints
+        before, self._node_fingerprints = self._node_fingerprints, fingerprints
         changed = [node_id for node_id, node in fingerprints.items() if before.get(node_id) != node]
         return [*changed, *(node_id for node_id in before if node_id not in fingerprints)]
 
@@ -213,7 +216,7 @@ def _enqueue(queue: dict[str, None], projects: Iterable[str]) -> None:
     queue.update(dict.fromkeys(sorted(set(projects) - queue.keys())))
 
 
-def _global_projects(snapshot: Snapshot) -> set[str]:
+def _projects_with_global_services(snapshot: Snapshot) -> set[str]:
     """Return the projects that have a global service."""
     return {
         key.project
@@ -254,7 +257,7 @@ def _node_fingerprint(snapshot: Snapshot, observed: Observed, node_id: NodeId) -
     )
 
 
-def _stored_changes(before: Snapshot, after: Snapshot) -> set[str]:
+def _projects_changed_in_store(before: Snapshot, after: Snapshot) -> set[str]:
     """Return the projects with changes of anything but assignments."""
     services = (
         *differing_keys(before.services, after.services),

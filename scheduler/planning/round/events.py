@@ -82,7 +82,7 @@ def round_events(round_plan: RoundPlan, done: Iterable[Step]) -> Iterator[EventD
     for step in done:
         added = next((edit.node_id for edit in step.edits if isinstance(edit, AddEdit)), None)
         action = step.action
-        subject = _subject(action.slot)
+        subject = _slot_display_name(action.slot)
         match action:
             case CreateTask():
                 assert added is not None
@@ -113,7 +113,7 @@ def _volume_left_behind_event(
     snapshot: Snapshot, slot: SlotKey, node_id: NodeId, homes: Sequence[NodeId]
 ) -> EventDraft:
     """Return the warning for a task that starts away from the anonymous volumes of its slot."""
-    subject = _subject(slot)
+    subject = _slot_display_name(slot)
     data = "older data in its anonymous volumes" if node_id in homes else "empty anonymous volumes"
     kept = f"the data on {_node_name(snapshot, homes[0])} is kept (`dray volume ls`)"
     message = f"{subject} starts on {_node_name(snapshot, node_id)} with {data}; {kept}"
@@ -121,26 +121,32 @@ def _volume_left_behind_event(
 
 
 def pending_reasons_and_events(
-    round_plan: RoundPlan, told: Mapping[SlotKey, str]
+    round_plan: RoundPlan, last_reasons: Mapping[SlotKey, str]
 ) -> tuple[dict[SlotKey, str], list[EventDraft]]:
     """Return why slots have no node, and events for those with a new reason.
 
     Args:
         round_plan: The round.
-        told: The last reason of each pending slot.
+        last_reasons: The last reason of each pending slot.
     """
     pending: dict[SlotKey, str] = {}
     drafts: list[EventDraft] = []
     for unplaced in round_plan.placement.unplaced:
         reason = _pending_reason(unplaced)
-        fresh = [slot for slot in unplaced.slots if told.get(slot) != reason]
+        fresh = [slot for slot in unplaced.slots if last_reasons.get(slot) != reason]
         pending.update(dict.fromkeys(unplaced.slots, reason))
         if fresh:
             first = fresh[0]
             more = f" and {len(fresh) - 1} more" if len(fresh) > 1 else ""
-            message = f"{_subject(first)}{more}: no suitable node: {reason}"
+            message = f"{_slot_display_name(first)}{more}: no suitable node: {reason}"
             drafts.append(
-                EventDraft(EventKind.TASK, EventLevel.WARNING, _subject(first), message, "no room")
+                EventDraft(
+                    EventKind.TASK,
+                    EventLevel.WARNING,
+                    _slot_display_name(first),
+                    message,
+                    "no room",
+                )
             )
     return pending, drafts
 
@@ -153,7 +159,7 @@ def _pending_reason(unplaced: Unplaced) -> str:
     return ", ".join(f"{refusal.nodes} × {refusal.reason.value}" for refusal in unplaced.refusals)
 
 
-def _subject(slot: SlotKey) -> str:
+def _slot_display_name(slot: SlotKey) -> str:
     return f"{slot.project}/{slot_name(slot.service, slot.slot)}"
 
 

@@ -74,18 +74,18 @@ class FailingProjects:
             name
             for name, project in self._projects.items()
             if now_s < project.failed_s + RETRY_INTERVAL_S
-            and not _has_changed(name, project, snapshot)
+            and not _has_project_changed(name, project, snapshot)
         }
         services = frozenset(key for key in scope.services if key.project not in skipped)
         return Scope(scope.held, services)
 
     def note(
-        self, looked: Scope, failures: Iterable[Failure], snapshot: Snapshot, now_s: float
+        self, scope: Scope, failures: Iterable[Failure], snapshot: Snapshot, now_s: float
     ) -> list[Failure]:
         """Note the results of a round.
 
         Args:
-            looked: Its scope.
+            scope: Its scope.
             failures: Its failures.
             snapshot: The store that it was planned from.
             now_s: Monotonic clock.
@@ -97,7 +97,7 @@ class FailingProjects:
         failed = {failure.project: failure for failure in failures}
         if not known and not failed:
             return []
-        tried = {key.project for key in looked.services or ()}
+        tried = {key.project for key in scope.services or ()}
         existing = {key.project for key in snapshot.services} | snapshot.projects.keys()
         failing = {name: known[name] for name in known if name not in tried and name in existing}
         fresh = []
@@ -105,7 +105,7 @@ class FailingProjects:
             reason = _describe_failure(failure.error)
             if name not in known or known[name].why != reason:
                 fresh.append(failure)
-            services = _services(name, snapshot)
+            services = _services_of_project(name, snapshot)
             failing[name] = _FailedProject(snapshot.projects.get(name), services, now_s, reason)
         self._projects = failing
         return fresh
@@ -117,10 +117,10 @@ def _describe_failure(error: Exception) -> str:
     return f"keeps running unchanged: planning it fails ({summary}); the leader's log has the trace"
 
 
-def _services(project: str, snapshot: Snapshot) -> dict[ServiceKey, ServiceRecord]:
+def _services_of_project(project: str, snapshot: Snapshot) -> dict[ServiceKey, ServiceRecord]:
     return {key: record for key, record in snapshot.services.items() if key.project == project}
 
 
-def _has_changed(name: str, before: _FailedProject, snapshot: Snapshot) -> bool:
+def _has_project_changed(name: str, before: _FailedProject, snapshot: Snapshot) -> bool:
     is_same = snapshot.projects.get(name) is before.record
-    return not is_same or _services(name, snapshot) != before.services
+    return not is_same or _services_of_project(name, snapshot) != before.services

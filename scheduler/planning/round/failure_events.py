@@ -56,7 +56,7 @@ class _Problem(enum.Enum):
     CRASH_LOOP = "crash loop"
 
 
-_PHRASES: Final[Mapping[_Problem, str]] = {
+_PHRASE_BY_PROBLEM: Final[Mapping[_Problem, str]] = {
     _Problem.FAILED: "failed",
     _Problem.REJECTED: "was refused by the engine",
     _Problem.IMAGE: "has no image yet",
@@ -78,8 +78,8 @@ class TaskFailureEvents:
 
     def __init__(self) -> None:
         """Start with no history, so that problems in nodes' first reports are reported too."""
-        self._before: Mapping[TaskId, AttemptReport] = _NO_REPORTS
-        self._reported: dict[tuple[ServiceKey, _Problem], _Reported] = {}
+        self._previous_attempts: Mapping[TaskId, AttemptReport] = _NO_REPORTS
+        self._last_report_by_problem: dict[tuple[ServiceKey, _Problem], _Reported] = {}
 
     def events(
         self,
@@ -94,46 +94,46 @@ class TaskFailureEvents:
             slot_of: Returns the slot of a task; None: it is no longer assigned.
             now_s: Monotonic clock.
         """
-        before, self._before = self._before, attempts
+        before, self._previous_attempts = self._previous_attempts, attempts
         grouped: dict[tuple[ServiceKey, _Problem], list[tuple[SlotKey, AttemptReport]]] = {}
         for task_id in changed_keys(before, attempts):
             report = attempts.get(task_id)
             if report is None:
                 continue
             for kind in _problems_of(report):
-                if _is_known(before.get(task_id), report, kind):
+                if _was_in_previous_report(before.get(task_id), report, kind):
                     continue
                 if (slot := slot_of(task_id)) is not None:
                     grouped.setdefault((slot.service_key, kind), []).append((slot, report))
         for (service, kind), members in grouped.items():
-            if self._is_due(service, kind, now_s):
-                yield _event(kind, members)
+            if self._claim_report_if_due(service, kind, now_s):
+                yield _task_problem_event(kind, members)
 
-    def _is_due(self, service: ServiceKey, kind: _Problem, now_s: float) -> bool:
+    def _claim_report_if_due(self, service: ServiceKey, kind: _Problem, now_s: float) -> bool:
         """Return whether a problem should be reported now, and if so record that it was."""
-        last = self._reported.pop((service, kind), None)
+        last = self._last_report_by_problem.pop((service, kind), None)
         if last is None or now_s >= last.at_s + 2 * REPEAT_BACKOFF_MAX_S:
             fresh = _Reported(now_s, REPEAT_BACKOFF_INITIAL_S)
         elif now_s >= last.at_s + last.pause_s:
             fresh = _Reported(now_s, min(2 * last.pause_s, REPEAT_BACKOFF_MAX_S))
         else:
-            self._reported[service, kind] = last
+            self._last_report_by_problem[service, kind] = last
             return False
-        while len(self._reported) >= TRACKED_FAILURES_MAX:
-            del self._reported[next(iter(self._reported))]
-        self._reported[service, kind] = fresh
+        while len(self._last_report_by_problem) >= TRACKED_FAILURES_MAX:
+            del self._last_report_by_problem[next(iter(self._last_report_by_problem))]
+        self._last_report_by_problem[service, kind] = fresh
         return True
 
 
 def _problems_of(report: AttemptReport) -> tuple[_Problem, ...]:
     """Return a task's problems; a crash loop is reported when one of its containers exits."""
-    kind = _state_problem(report)
+    kind = _problem_from_state(report)
     kinds = () if kind is None else (kind,)
     is_loop = len(report.short_runs_s) >= CRASH_LOOP_RUNS and report.next_attempt_unix_s > 0
     return (*kinds, _Problem.CRASH_LOOP) if is_loop else kinds
 
 
-def _state_problem(report: AttemptReport) -> _Problem | None:
+def _problem_from_state(report: AttemptReport) -> _Problem | None:
     """Return the problem that a task's state indicates, or None."""
     match report.state:
         case AttemptState.FAILED:
@@ -148,12 +148,12 @@ def _state_problem(report: AttemptReport) -> _Problem | None:
             return None
 
 
-def _is_known(last: AttemptReport | None, now: AttemptReport, kind: _Problem) -> bool:
+def _was_in_previous_report(last: AttemptReport | None, now: AttemptReport, kind: _Problem) -> bool:
     """Return whether the previous report had the same problem in the same attempt."""
     return last is not None and last.attempt == now.attempt and kind in _problems_of(last)
 
 
-def _event(kind: _Problem, members: list[tuple[SlotKey, AttemptReport]]) -> EventDraft:
+def _task_problem_event(kind: _Problem, members: list[tuple[SlotKey, AttemptReport]]) -> EventDraft:
     """Return one event for the tasks of a service that have the same problem."""
     slot, report = min(members, key=lambda member: member[0])
     subject = f"{slot.project}/{slot_name(slot.service, slot.slot)}"
@@ -161,7 +161,9 @@ def _event(kind: _Problem, members: list[tuple[SlotKey, AttemptReport]]) -> Even
     again = f" at attempt {report.attempt}" if report.attempt > 1 else ""
     code = "" if report.exit_code is None else f"exit code {report.exit_code}"
     detail = report.reason if code in report.reason else f"{code}: {report.reason}".strip(": ")
-    message = f"{subject}{more} {_PHRASES[kind]}{again}" + (f": {detail}" if detail else "")
+    message = f"{subject}{more} {_PHRASE_BY_PROBLEM[kind]}{again}" + (
+        f": {detail}" if detail else ""
+    )
     fields = (("attempt", str(report.attempt)), ("task_id", report.task_id))
     return EventDraft(EventKind.TASK, EventLevel.WARNING, subject, message, kind.value, fields)
 
@@ -174,9 +176,12 @@ def verdict_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         known, rollout = before.rollouts.get(key), after.rollouts.get(key)
         if rollout is not None and (known is None or known.state is not rollout.state):
             yield from _rollout_event(rollout)
-        if rollout is not None and _canary_share(rollout) not in (None, _canary_share(known)):
+        if rollout is not None and _canary_traffic_share(rollout) not in (
+            None,
+            _canary_traffic_share(known),
+        ):
             subject = subject_of(rollout.service)
-            share = f"gets {_canary_share(rollout)} % of the traffic"
+            share = f"gets {_canary_traffic_share(rollout)} % of the traffic"
             message = f"revision {rollout.to_revision} of {subject} {share}"
             yield EventDraft(EventKind.ROLLOUT, EventLevel.INFO, subject, message, "traffic moved")
     for slot in sorted(differing_keys(before.job_verdicts, after.job_verdicts)):
@@ -190,7 +195,7 @@ def verdict_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         yield EventDraft(EventKind.JOB, EventLevel.WARNING, subject, message, "job failed")
 
 
-def _canary_share(rollout: RolloutVerdict | None) -> int | None:
+def _canary_traffic_share(rollout: RolloutVerdict | None) -> int | None:
     """Return the new revision's share of traffic in a running canary update, or None."""
     if rollout is None or rollout.canary is None or rollout.state is not RolloutState.RUNNING:
         return None

@@ -34,7 +34,7 @@ def hold_unplaceable_updates(
     groups = [
         replace(group, gang="", household=None)
         for group in build_task_groups(snapshot, moves.values())
-        if group.spec.mode.kind not in JOB_KINDS and not _needs_neighbours(group.spec)
+        if group.spec.mode.kind not in JOB_KINDS and not _requires_colocation(group.spec)
     ]
     if not groups:
         return plan, ()
@@ -66,7 +66,7 @@ def _stop_first_updates(plan: Plan) -> Iterator[MoveTask]:
             yield move
 
 
-def _needs_neighbours(spec: ServiceSpec) -> bool:
+def _requires_colocation(spec: ServiceSpec) -> bool:
     """Return whether a service must run beside others, which the trial may have taken away."""
     return bool(spec.task.lenders) or any(
         rule.target is AffinityTarget.SERVICE and rule.required and not rule.anti

@@ -44,7 +44,7 @@ _UNKNOWN_CAPACITY: Final = NodeCapacity(0, 0)  # of a node that has not connecte
 _GroupKey: TypeAlias = tuple[
     ServiceKey, ServiceRevision, NodeId | None, ColocationGroup | None, frozenset[NodeId] | None
 ]
-_PINNING_MOUNTS: Final = frozenset({MountKind.VOLUME, MountKind.BIND, MountKind.CLUSTER})
+_PINNING_MOUNT_KINDS: Final = frozenset({MountKind.VOLUME, MountKind.BIND, MountKind.CLUSTER})
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ class NodeColumns:
             rules: The operator's rules, or None.
         """
         self.problems: dict[NodeId, Exception] = {}
-        self._seen: dict[NodeId, _RowInputs] = {}
+        self._inputs_by_node: dict[NodeId, _RowInputs] = {}
         self._rules = rules
         self._last_view: ClusterView | None = None  # made when it is needed: it takes numpy
 
@@ -91,16 +91,16 @@ class NodeColumns:
                 accepts_new(snapshot, observed, node_id),
                 snapshot.assignments.get(node_id),
             )
-            if not _is_same(self._seen.get(node_id), inputs):
+            if not _are_inputs_unchanged(self._inputs_by_node.get(node_id), inputs):
                 fresh[node_id] = inputs
-        removed = [node_id for node_id in self._seen if node_id not in snapshot.nodes]
+        removed = [node_id for node_id in self._inputs_by_node if node_id not in snapshot.nodes]
         if self._last_view is None:
             self._last_view = cluster_view([], self._rules)
         if fresh or removed:
             self._last_view = self._update_view(self._last_view, snapshot, fresh, removed)
-            self._seen.update(fresh)
+            self._inputs_by_node.update(fresh)
             for node_id in removed:
-                del self._seen[node_id]
+                del self._inputs_by_node[node_id]
         return self._last_view
 
     def without_tasks(
@@ -113,12 +113,12 @@ class NodeColumns:
             node_id: The node.
             task_ids: The tasks.
         """
-        seen = self._seen.get(node_id)
-        if seen is None or seen.assignment is None or node_id in self.problems:
+        inputs = self._inputs_by_node.get(node_id)
+        if inputs is None or inputs.assignment is None or node_id in self.problems:
             return None
-        tasks = tuple(task for task in seen.assignment.tasks if task.task_id not in task_ids)
-        assignment = replace(seen.assignment, tasks=tasks)
-        return _placement_node(snapshot, replace(seen, assignment=assignment))
+        tasks = tuple(task for task in inputs.assignment.tasks if task.task_id not in task_ids)
+        assignment = replace(inputs.assignment, tasks=tasks)
+        return _build_placement_node(snapshot, replace(inputs, assignment=assignment))
 
     def _update_view(
         self,
@@ -135,20 +135,26 @@ class NodeColumns:
             self.problems.pop(node_id, None)
         view = call_catching_errors(
             lambda: update_view(
-                last, [_placement_node(snapshot, seen) for seen in fresh.values()], removed
+                last,
+                [_build_placement_node(snapshot, inputs) for inputs in fresh.values()],
+                removed,
             )
         )
         if not isinstance(view, Exception):
             return view
         return update_view(
-            last, [self._checked(snapshot, seen) for seen in fresh.values()], removed
+            last,
+            [self._placement_node_or_placeholder(snapshot, inputs) for inputs in fresh.values()],
+            removed,
         )
 
-    def _checked(self, snapshot: Snapshot, seen: _RowInputs) -> PlacementNode:
+    def _placement_node_or_placeholder(
+        self, snapshot: Snapshot, inputs: _RowInputs
+    ) -> PlacementNode:
         """Return a node, or a placeholder without capacity if its data causes errors."""
-        record = seen.record
+        record = inputs.record
         alone = call_catching_errors(
-            lambda: cluster_view([_placement_node(snapshot, seen)], self._rules).nodes[0]
+            lambda: cluster_view([_build_placement_node(snapshot, inputs)], self._rules).nodes[0]
         )
         if not isinstance(alone, Exception):
             return alone
@@ -177,7 +183,7 @@ def build_task_groups(
         )
         alike.setdefault(key, []).append(action)
     groups: list[TaskGroup] = []
-    for (service, revision, pinned_to, household, among), members in alike.items():
+    for (service, revision, pinned_to, colocation, among), members in alike.items():
         record = snapshot.service_revision(service, revision)
         if record is None:
             continue
@@ -188,7 +194,7 @@ def build_task_groups(
             tuple(member.slot for member in members),
             max(record.spec.mode.replicas, len(members)),
             pinned_to,
-            household=household,
+            household=colocation,
             among=among,
         )
         if project is not None:
@@ -215,7 +221,7 @@ def _with_project_settings(group: TaskGroup, is_gang: bool, snapshot: Snapshot) 
     )
 
 
-def _is_same(before: _RowInputs | None, now: _RowInputs) -> bool:
+def _are_inputs_unchanged(before: _RowInputs | None, now: _RowInputs) -> bool:
     """Return whether a row is still valid."""
     return (
         before is not None
@@ -226,18 +232,18 @@ def _is_same(before: _RowInputs | None, now: _RowInputs) -> bool:
     )
 
 
-def _placement_node(snapshot: Snapshot, seen: _RowInputs) -> PlacementNode:
-    info = seen.info
+def _build_placement_node(snapshot: Snapshot, inputs: _RowInputs) -> PlacementNode:
+    info = inputs.info
     return PlacementNode(
-        seen.record.node_id,
-        seen.record.name,
+        inputs.record.node_id,
+        inputs.record.name,
         _UNKNOWN_CAPACITY if info is None else info.capacity,
-        seen.accepts_new,
-        seen.record.labels,
-        seen.record.taints,
+        inputs.accepts_new,
+        inputs.record.labels,
+        inputs.record.taints,
         Platform() if info is None else info.platform,
-        tuple(_running_tasks(snapshot, seen.assignment)),
-        seen.record.is_manager,
+        tuple(_running_tasks(snapshot, inputs.assignment)),
+        inputs.record.is_manager,
         "" if info is None else info.advertise_address,
         () if info is None else info.engine_labels,
         knows_placeholders=info is None or info.knows_placeholders,
@@ -268,13 +274,13 @@ def _running_tasks(snapshot: Snapshot, assignment: Assignment | None) -> Sequenc
                 spec.task.reservations,
                 spec,
                 tuple(devices.get((service, revision), ())),
-                pinned=_is_pinned(spec),
+                pinned=_has_pinning_mount(spec),
                 ending=ending[(service, revision)],
             )
         )
     return shares
 
 
-def _is_pinned(spec: ServiceSpec) -> bool:
+def _has_pinning_mount(spec: ServiceSpec) -> bool:
     mounts = spec.task.container.mounts
-    return any(mount.kind in _PINNING_MOUNTS and mount.source for mount in mounts)
+    return any(mount.kind in _PINNING_MOUNT_KINDS and mount.source for mount in mounts)

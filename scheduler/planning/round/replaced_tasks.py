@@ -54,9 +54,9 @@ class ReplacedTasks:
             for edit in step.edits:
                 if isinstance(edit, DropEdit):
                     reason = self._stop_reasons.pop(edit.task_id, reason)
-                    if (task := _dropped_task(snapshot, edit)) is not None:
+                    if (task := _find_removed_task(snapshot, edit)) is not None:
                         report = _last_report(observed, task.task_id, now_unix_s)
-                        past = _past_task(snapshot, edit.node_id, task, report, reason)
+                        past = _build_history_entry(snapshot, edit.node_id, task, report, reason)
                         history[key] = _prepend_and_trim(past, history.pop(key, ()))
                 elif not isinstance(edit, AddEdit):
                     self._stop_reasons[edit.task_id] = reason
@@ -65,7 +65,7 @@ class ReplacedTasks:
         self.by_service = dict(list(history.items())[-SERVICES_MAX:])
 
 
-def _dropped_task(snapshot: Snapshot, edit: DropEdit) -> TaskAssignment | None:
+def _find_removed_task(snapshot: Snapshot, edit: DropEdit) -> TaskAssignment | None:
     assignment = snapshot.assignments.get(edit.node_id)
     tasks = assignment.tasks if assignment else ()
     return next((task for task in tasks if task.task_id == edit.task_id), None)
@@ -79,7 +79,7 @@ def _last_report(observed: Observed, task_id: TaskId, now_unix_s: float) -> Atte
     return replace(report, state=AttemptState.STOPPED, since_unix_s=now_unix_s, reason="")
 
 
-def _past_task(
+def _build_history_entry(
     snapshot: Snapshot, node_id: NodeId, task: TaskAssignment, report: AttemptReport, reason: str
 ) -> Task:
     node = snapshot.nodes.get(node_id)

@@ -132,39 +132,41 @@ def build_steps(
                 steps.append(Step(action, (DropEdit(action.node_id, action.task_id),)))
             case CreateTask() | MoveTask():
                 target = targets.get(action.slot)
-                edits = _edits(snapshot, observed, action, target, epoch)
+                edits = _edits_for_action(snapshot, observed, action, target, epoch)
                 node_id = None if target is None else target.node_id
                 if edits and (
                     node_id is None or _are_pins_consistent(action.pins, node_id, pinned)
                 ):
-                    pins = _new_pins(snapshot, action.pins, node_id, pinned, now_unix_s)
+                    pins = _claim_new_volume_pins(
+                        snapshot, action.pins, node_id, pinned, now_unix_s
+                    )
                     steps.append(Step(action, edits, pins))
             case _:
                 assert_never(action)
     return steps
 
 
-class _Target(NamedTuple):
+class _PlacementTarget(NamedTuple):
     """The node of a slot's new task, and its GPUs."""
 
     node_id: NodeId
     gpu_ids: tuple[str, ...] = ()
 
 
-def _targets_by_slot(placement: PlacementResult) -> dict[SlotKey, _Target]:
-    targets: dict[SlotKey, _Target] = {}
+def _targets_by_slot(placement: PlacementResult) -> dict[SlotKey, _PlacementTarget]:
+    targets: dict[SlotKey, _PlacementTarget] = {}
     for group in placement.groups:
         devices = group.gpu_ids or repeat(())
         pairs = zip(group.node_ids, devices, strict=False)  # as many as there are nodes
-        targets.update(zip(group.slots, starmap(_Target, pairs), strict=True))
+        targets.update(zip(group.slots, starmap(_PlacementTarget, pairs), strict=True))
     return targets
 
 
-def _edits(
+def _edits_for_action(
     snapshot: Snapshot,
     observed: Observed,
     action: CreateTask | MoveTask,
-    target: _Target | None,
+    target: _PlacementTarget | None,
     epoch: Epoch,
 ) -> tuple[Edit, ...]:
     """Return the edits that an action makes now; empty if its new task was not placed."""
@@ -199,7 +201,7 @@ def _are_pins_consistent(
     return not volumes or all(pinned.get(volume, node_id) == node_id for volume in volumes)
 
 
-def _new_pins(
+def _claim_new_volume_pins(
     snapshot: Snapshot,
     volumes: tuple[VolumeKey, ...],
     node_id: NodeId | None,

@@ -40,7 +40,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 __all__ = ["fall_back_to_stop_first"]
 
 SLOTS_TRIED_MAX: Final = 50  # slots that are tried in one round; the others wait for the next ones
-_HeldTasks: TypeAlias = Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]
+_AssignedTasks: TypeAlias = Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]
 
 
 def fall_back_to_stop_first(
@@ -82,7 +82,7 @@ def fall_back_to_stop_first(
             continue  # something changes there already: check again in the next round
         tries += 1
         alone = replace(group_of[action.slot], slots=(action.slot,), gang="", household=None)
-        if _fits_without(snapshot, node_columns, view, action, alone):
+        if _fits_without_old_task(snapshot, node_columns, view, action, alone):
             converted[action.slot] = replace(action, order=UpdateOrder.STOP_FIRST)
             taken.add(action.old_node_id)
     ending = _slots_with_stopping_task(refused, held)
@@ -116,7 +116,7 @@ def _is_unplaced_update(
     )
 
 
-def _fits_without(
+def _fits_without_old_task(
     snapshot: Snapshot,
     node_columns: NodeColumns,
     view: ClusterView,
@@ -131,12 +131,12 @@ def _fits_without(
     return any(action.old_node_id in placed.node_ids for placed in result.groups)
 
 
-def _has_stopping_task(held: _HeldTasks, service: ServiceKey) -> bool:
+def _has_stopping_task(held: _AssignedTasks, service: ServiceKey) -> bool:
     """Return whether a task of a service is stopping, which will free capacity."""
     return any(item.task.stop for items in held.get(service, {}).values() for item in items)
 
 
-def _slots_with_stopping_task(refused: Iterable[SlotKey], held: _HeldTasks) -> set[SlotKey]:
+def _slots_with_stopping_task(refused: Iterable[SlotKey], held: _AssignedTasks) -> set[SlotKey]:
     """Return the slots that have a stopping task, which will free capacity."""
     return {
         slot

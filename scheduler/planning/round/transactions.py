@@ -54,12 +54,12 @@ __all__ = [
 
 KEYS_MAX: Final = TXN_KEYS_MAX - 1  # leaves room for the comparisons of leader and cluster
 BYTES_MAX: Final = TXN_BYTES_MAX - 65_536  # a margin, since sizes are estimated
-_TASK_BYTES: Final = 32  # slot, id and variant of a task, see store/core/assignments.py
-_VARIANT_BYTES: Final = 21
-_SERVICE_BYTES: Final = 8
-_HEAD_BYTES: Final = 256  # head, key and compare
-_JOINED_KEYS_MAX: Final = 32
-_JOINED_BYTES_MAX: Final = 65_536
+_ENCODED_TASK_BYTES: Final = 32  # slot, id and variant of a task, see store/core/assignments.py
+_ENCODED_TASK_VARIANT_BYTES: Final = 21
+_ENCODED_SERVICE_BYTES: Final = 8
+_ASSIGNMENT_OVERHEAD_BYTES: Final = 256  # head, key and compare
+_MERGED_BATCH_KEYS_MAX: Final = 32
+_MERGED_BATCH_BYTES_MAX: Final = 65_536
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +118,7 @@ def verdict_batches(snapshot: Snapshot, changes: Iterable[VerdictChange]) -> Ite
     """
     operations: list[Operation] = []
     for change in changes:
-        operations += _operations(snapshot, change)
+        operations += _operations_for_change(snapshot, change)
     yield from operation_batches(operations)
 
 
@@ -132,7 +132,7 @@ def merge_batches(verdicts: Iterable[Batch], steps: Iterable[Batch]) -> list[Bat
         return [*first, *second]
     operations = (*first[0].operations, *second[0].operations)
     size_bytes = sum(len(operation.value) for operation in operations if isinstance(operation, Put))
-    is_small = len(operations) <= _JOINED_KEYS_MAX and size_bytes <= _JOINED_BYTES_MAX
+    is_small = len(operations) <= _MERGED_BATCH_KEYS_MAX and size_bytes <= _MERGED_BATCH_BYTES_MAX
     if not is_small or len({operation.key for operation in operations}) < len(operations):
         return [*first, *second]
     return [replace(second[0], operations=operations), *second[1:]]
@@ -143,7 +143,7 @@ def operation_batches(operations: Iterable[Operation]) -> Iterator[Batch]:
     return map(Batch, split_into_transactions(operations))
 
 
-def _operations(snapshot: Snapshot, change: VerdictChange) -> list[Operation]:
+def _operations_for_change(snapshot: Snapshot, change: VerdictChange) -> list[Operation]:
     match change:
         case VerdictPut(verdict):
             return [Put(verdict_key(change), encode(verdict))]
@@ -220,9 +220,9 @@ class _BatchBuilder:
     def add(self, step: Step) -> bool:
         """Apply a step; return False, without a change, if it does not fit in the batch."""
         new = [node_id for node_id in step.node_ids if node_id not in self.touched]
-        added_bytes = sum([_added_bytes(edit) for edit in step.edits])
+        added_bytes = sum([_estimate_edit_bytes(edit) for edit in step.edits])
         if new:
-            added_bytes += sum(map(self._bytes, new))
+            added_bytes += sum(map(self._estimate_assignment_bytes, new))
         if step.pins:
             pins = [Put(key, encode(pin)) for key, pin in step.pins]
             added_bytes += sum(len(pin.key) + len(pin.value) for pin in pins)
@@ -235,14 +235,14 @@ class _BatchBuilder:
         self.touched.update(new)
         self.size_bytes += added_bytes
         for edit in step.edits:
-            _apply(edit, self._tasks(edit.node_id))
+            _apply_edit(edit, self._tasks_of_node(edit.node_id))
         self.pins += pins
         self.steps.append(step)
         return True
 
     def closed(self) -> Batch:
         """Return the batch, and start the next one."""
-        assignments = tuple(self._assignment(node_id) for node_id in sorted(self.touched))
+        assignments = tuple(self._build_assignment(node_id) for node_id in sorted(self.touched))
         puts = (
             Put(assignment_key(assignment.node_id), encode(assignment))
             for assignment in assignments
@@ -251,7 +251,7 @@ class _BatchBuilder:
         self.touched, self.pins, self.steps, self.size_bytes = set(), [], [], 0
         return batch
 
-    def _tasks(self, node_id: NodeId) -> dict[TaskId, TaskAssignment]:
+    def _tasks_of_node(self, node_id: NodeId) -> dict[TaskId, TaskAssignment]:
         tasks = self.tasks.get(node_id)
         if tasks is None:
             stored = self.snapshot.assignments.get(node_id)
@@ -259,21 +259,30 @@ class _BatchBuilder:
             tasks = self.tasks[node_id] = {task.task_id: task for task in listed}
         return tasks
 
-    def _bytes(self, node_id: NodeId) -> int:
+    def _estimate_assignment_bytes(self, node_id: NodeId) -> int:
         """Return an upper bound of what a node's assignment takes as it is now."""
-        tasks = self._tasks(node_id).values()
+        tasks = self._tasks_of_node(node_id).values()
         services = {task.slot.service_key for task in tasks}
-        names = sum(len(key.project) + 4 * len(key.service) + _SERVICE_BYTES for key in services)
-        devices = sum(_devices_bytes(task) for task in tasks)
-        return _HEAD_BYTES + names + devices + len(tasks) * (_TASK_BYTES + _VARIANT_BYTES)
+        names = sum(
+            len(key.project) + 4 * len(key.service) + _ENCODED_SERVICE_BYTES for key in services
+        )
+        devices = sum(_estimate_gpu_ids_bytes(task) for task in tasks)
+        return (
+            _ASSIGNMENT_OVERHEAD_BYTES
+            + names
+            + devices
+            + len(tasks) * (_ENCODED_TASK_BYTES + _ENCODED_TASK_VARIANT_BYTES)
+        )
 
-    def _assignment(self, node_id: NodeId) -> Assignment:
-        tasks = sorted(self._tasks(node_id).values(), key=lambda task: (task.slot, task.task_id))
+    def _build_assignment(self, node_id: NodeId) -> Assignment:
+        tasks = sorted(
+            self._tasks_of_node(node_id).values(), key=lambda task: (task.slot, task.task_id)
+        )
         cluster_id = self.snapshot.cluster.cluster_id
         return Assignment(cluster_id, node_id, self.epoch, StoreRevision(0), tuple(tasks))
 
 
-def _apply(edit: Edit, tasks: dict[TaskId, TaskAssignment]) -> None:
+def _apply_edit(edit: Edit, tasks: dict[TaskId, TaskAssignment]) -> None:
     """Change a node's tasks. A task that is not there any more needs neither stop nor removal."""
     match edit:
         case AddEdit(_, task):
@@ -288,16 +297,21 @@ def _apply(edit: Edit, tasks: dict[TaskId, TaskAssignment]) -> None:
             assert_never(edit)
 
 
-def _added_bytes(edit: Edit) -> int:
+def _estimate_edit_bytes(edit: Edit) -> int:
     """Return an upper bound of the bytes that an edit adds."""
     if not isinstance(edit, AddEdit):
         return 0
     slot = edit.task.slot
-    names = len(slot.project) + 4 * len(slot.service) + _SERVICE_BYTES
-    return _TASK_BYTES + _VARIANT_BYTES + names + _devices_bytes(edit.task)
+    names = len(slot.project) + 4 * len(slot.service) + _ENCODED_SERVICE_BYTES
+    return (
+        _ENCODED_TASK_BYTES
+        + _ENCODED_TASK_VARIANT_BYTES
+        + names
+        + _estimate_gpu_ids_bytes(edit.task)
+    )
 
 
-def _devices_bytes(task: TaskAssignment) -> int:
+def _estimate_gpu_ids_bytes(task: TaskAssignment) -> int:
     if not task.gpu_ids:
         return 0
-    return sum(_SERVICE_BYTES + 4 * len(gpu_id) for gpu_id in task.gpu_ids)
+    return sum(_ENCODED_SERVICE_BYTES + 4 * len(gpu_id) for gpu_id in task.gpu_ids)

@@ -19,14 +19,14 @@ def volume_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         old, new = before.volume_pins.get(key), after.volume_pins.get(key)
         if old is None or new is None:
             continue
-        change = _describe(old, new, node_label(before, old), node_label(after, new))
+        change = _describe_pin_change(old, new, node_label(before, old), node_label(after, new))
         if change is not None:
             level, reason, text = change
             label = volume_label(after, new)
             yield EventDraft(EventKind.VOLUME, level, label, f"volume {label} {text}", reason)
 
 
-def _describe(
+def _describe_pin_change(
     old: VolumePin, new: VolumePin, old_node: str, new_node: str
 ) -> tuple[EventLevel, str, str] | None:
     """Return the level, the reason and the text of a change; None: it is not worth an event."""

@@ -41,35 +41,37 @@ class ScalingState:
 
 
 def decide_replicas(
-    bounds: Autoscale,
-    now: int,
-    wishes: Sequence[ScalingWish],
-    course: ScalingState | None,
+    autoscale: Autoscale,
+    replicas_now: int,
+    recommendations: Sequence[ScalingWish],
+    previous: ScalingState | None,
     now_s: float,
 ) -> ScalingState:
     """Return a service's next autoscaler state, with the decision in `replicas`.
 
     Args:
-        bounds: Its autoscaling settings.
-        now: Its current desired replica count.
-        wishes: The recommendation of each target; while one is unknown, it does not scale down.
-        course: The previous state; None: this leader has not evaluated the service yet.
+        autoscale: Its autoscaling settings.
+        replicas_now: Its current desired replica count.
+        recommendations: One for each target; while one is unknown, it does not scale down.
+        previous: The previous state; None: this leader has not evaluated the service yet.
         now_s: Monotonic clock.
     """
-    if course is None or course.replicas != now:
-        course = ScalingState(now, now, ((now_s, now),))
+    if previous is None or previous.replicas != replicas_now:
+        previous = ScalingState(replicas_now, replicas_now, ((now_s, replicas_now),))
     known = [
-        recommendation.replicas for recommendation in wishes if recommendation.replicas is not None
+        recommendation.replicas
+        for recommendation in recommendations
+        if recommendation.replicas is not None
     ]
-    recommended = max(known, default=now)
-    if len(known) < len(wishes):
-        recommended = max(recommended, now)
-    recommended = bounds.clamped(recommended)
+    recommended = max(known, default=replicas_now)
+    if len(known) < len(recommendations):
+        recommended = max(recommended, replicas_now)
+    recommended = autoscale.clamped(recommended)
     higher = tuple(
         (at_s, number)
-        for at_s, number in course.wishes
+        for at_s, number in previous.wishes
         if number > recommended and now_s - at_s < SCALE_DOWN_WINDOW_S
     )
     window = (*higher, (now_s, recommended))
-    replicas = max(min(recommended, course.asked), min(now, window[0][1]))
-    return ScalingState(bounds.clamped(replicas), recommended, window)
+    replicas = max(min(recommended, previous.asked), min(replicas_now, window[0][1]))
+    return ScalingState(autoscale.clamped(replicas), recommended, window)

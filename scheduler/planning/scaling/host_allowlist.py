@@ -19,10 +19,10 @@ def is_host_allowed(host: str, allowed: Iterable[str]) -> bool:
         host: A name or an address.
         allowed: Names, addresses, ranges, `*.example.com` for all names below one, and `*` for all.
     """
-    return any(_matches(pattern.strip().lower(), host.lower()) for pattern in allowed)
+    return any(_matches_pattern(pattern.strip().lower(), host.lower()) for pattern in allowed)
 
 
-def _matches(allowed: str, host: str) -> bool:
+def _matches_pattern(allowed: str, host: str) -> bool:
     if allowed in ("*", host):
         return bool(host)
     try:

@@ -22,7 +22,7 @@ def recommend_replicas(
     held: Mapping[int, list[AssignedTask]],
     observed: Observed,
     usage: Mapping[TaskId, TaskUsage],
-    answers: Mapping[str, MetricValue],
+    metric_values: Mapping[str, MetricValue],
     requests_per_s: float | None,
     now_unix_s: float,
 ) -> tuple[ScalingWish, ...]:
@@ -33,12 +33,12 @@ def recommend_replicas(
         held: Its tasks by slot.
         observed: The node reports.
         usage: Resource usage by task; an absent task is unknown.
-        answers: External metric values, by target.
+        metric_values: External metric values, by target.
         requests_per_s: The service's ingress request rate; None: no proxy has reported yet.
         now_unix_s: Wall clock.
     """
-    bounds, replicas = record.spec.dray.autoscale, record.spec.mode.replicas
-    assert bounds is not None, record.spec.name
+    autoscale, replicas = record.spec.dray.autoscale, record.spec.mode.replicas
+    assert autoscale is not None, record.spec.name
     warm = [
         usage[task_id]
         for task_id in _warmed_up_tasks(held, replicas, observed, now_unix_s)
@@ -46,26 +46,26 @@ def recommend_replicas(
     ]
     task = record.spec.task
     recommendations = []
-    if goal := bounds.cpu_percent_target:
+    if goal := autoscale.cpu_percent_target:
         cpu = [100 * sample.cpu_millis / task.cpu_share_millis for sample in warm]
         recommendations.append(recommend_by_average("cpu_percent", goal, cpu, replicas))
-    if (goal := bounds.memory_percent_target) and (base := task.memory_share_bytes):
+    if (goal := autoscale.memory_percent_target) and (base := task.memory_share_bytes):
         memory = [100 * sample.memory_bytes / base for sample in warm]
         recommendations.append(recommend_by_average("memory_percent", goal, memory, replicas))
-    if goal := bounds.connections_target:
+    if goal := autoscale.connections_target:
         known = [usage[task_id] for task_id in _task_ids(held) if task_id in usage]
         total = MetricValue(sum(sample.connections_millis for sample in known) / 1000)
         total = total if known else MetricValue(problem="no replica is running")
         recommendations.append(_recommend_from_metric("connections", goal, total, replicas))
-    if goal := bounds.requests_target:
+    if goal := autoscale.requests_target:
         counted = MetricValue(
             requests_per_s, "" if requests_per_s is not None else "no proxy reports"
         )
         recommendations.append(_recommend_from_metric("requests", goal, counted, replicas))
-    for target, setting in (("prometheus", bounds.prometheus), ("queue", bounds.queue)):
+    for target, setting in (("prometheus", autoscale.prometheus), ("queue", autoscale.queue)):
         if setting is not None:
             recommendations.append(
-                _recommend_from_metric(target, setting.target, answers[target], replicas)
+                _recommend_from_metric(target, setting.target, metric_values[target], replicas)
             )
     return tuple(recommendations)
 
@@ -80,11 +80,11 @@ def serving_task(held: Mapping[int, list[AssignedTask]], observed: Observed) -> 
 
 
 def _recommend_from_metric(
-    target: str, goal: float, answer: MetricValue, replicas: int
+    target: str, goal: float, metric: MetricValue, replicas: int
 ) -> ScalingWish:
-    if answer.value is None:
-        return ScalingWish(target, goal, problem=answer.problem)
-    return recommend_by_total(target, goal, answer.value, replicas)
+    if metric.value is None:
+        return ScalingWish(target, goal, problem=metric.problem)
+    return recommend_by_total(target, goal, metric.value, replicas)
 
 
 def _task_ids(held: Mapping[int, list[AssignedTask]]) -> Iterator[TaskId]:

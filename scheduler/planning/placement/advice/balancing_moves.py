@@ -62,79 +62,85 @@ class _Balancer:
 
     def __init__(self, view: ClusterView, unmovable: AbstractSet[ServiceKey]) -> None:
         self._view = view
-        self._room = PlacementState(view)
-        self._movable = [_movable_tasks(node, unmovable) for node in view.nodes]
+        self._placement_state = PlacementState(view)
+        self._movable_tasks_by_node = [_movable_tasks(node, unmovable) for node in view.nodes]
         self._capacity = view.capacity[:, :2].astype(np.float64)
         self._capacity[~view.accepts_new] = np.inf  # neither a source nor a target
-        self._used = np.array([_counted_resources(node) for node in view.nodes]).reshape(-1, 2)
-        self._gain_min = BENEFIT_RATIO_MIN * float(self.loads().sum()) / max(view.tasks, 1)
-        self._is_done = np.array([not movable for movable in self._movable], dtype=np.bool_)
-        self._crowded = sorted(self._crowded_services(), reverse=True)
-        self._groups: dict[ServiceKey, TaskGroup] = {}
+        self._used_resources = np.array(
+            [_used_cpu_and_memory(node) for node in view.nodes]
+        ).reshape(-1, 2)
+        self._load_reduction_min = (
+            BENEFIT_RATIO_MIN * float(self.loads().sum()) / max(view.tasks, 1)
+        )
+        self._is_node_exhausted = np.array(
+            [not movable for movable in self._movable_tasks_by_node], dtype=np.bool_
+        )
+        self._services_to_spread = sorted(self._find_services_to_spread(), reverse=True)
+        self._task_group_by_service: dict[ServiceKey, TaskGroup] = {}
 
     def loads(self) -> NDArray[np.float64]:
         """Return the larger of each node's used shares of CPU and memory: float64[n_nodes]."""
-        loads: NDArray[np.float64] = (self._used / np.maximum(self._capacity, 1)).max(
+        loads: NDArray[np.float64] = (self._used_resources / np.maximum(self._capacity, 1)).max(
             axis=1, initial=0.0
         )
         return loads
 
     def move_for_spread(self) -> Move | None:
         """Move a replica off a node with more than its share of them."""
-        while self._crowded:
-            service = self._crowded[-1]
-            counts = self._counts(service)
-            has_any = np.array([service in movable for movable in self._movable])
+        while self._services_to_spread:
+            service = self._services_to_spread[-1]
+            counts = self._replica_counts_by_node(service)
+            has_any = np.array([service in movable for movable in self._movable_tasks_by_node])
             source = int(np.where(has_any, counts, -1).argmax())
             if (
-                counts[source] > replicas_per_node_target(self._spec(service).mode.replicas)
+                counts[source] > replicas_per_node_target(self._service_spec(service).mode.replicas)
                 and has_any[source]
             ):
                 move = self._try_move(service, source, counts + 1 < counts[source])
                 if move is not None:
                     return move
-            self._crowded.pop()
+            self._services_to_spread.pop()
         return None
 
     def move_for_load(self) -> Move | None:
         """Move a task off the fullest node that has one for which that is worth it."""
-        while not self._is_done.all():
+        while not self._is_node_exhausted.all():
             loads = self.loads()
-            source = int(np.where(self._is_done, -1.0, loads).argmax())
-            load_max = loads[source] - self._gain_min  # of the fuller node afterwards
+            source = int(np.where(self._is_node_exhausted, -1.0, loads).argmax())
+            load_max = loads[source] - self._load_reduction_min  # of the fuller node afterwards
             if loads[self._view.accepts_new].min(initial=np.inf) >= load_max:
                 return None
-            for service in self._best_services(source, loads):
-                counts, spec = self._counts(service), self._spec(service)
+            for service in self._best_services_to_move(source, loads):
+                counts, spec = self._replica_counts_by_node(service), self._service_spec(service)
                 keeps_apart = counts + 1 <= max(
                     replicas_per_node_target(spec.mode.replicas), int(counts[source])
                 )
-                allowed = (loads + self._load_of(spec) <= load_max) & (
+                allowed = (loads + self._task_load_by_node(spec) <= load_max) & (
                     keeps_apart | (spec.mode.replicas <= 1)
                 )
                 move = self._try_move(service, source, allowed)
                 if move is not None:
                     return move
-            self._is_done[source] = True
+            self._is_node_exhausted[source] = True
         return None
 
-    def _crowded_services(self) -> Iterator[ServiceKey]:
+    def _find_services_to_spread(self) -> Iterator[ServiceKey]:
         """Yield the services with more than their share of replicas on a node."""
-        for service in {service for movable in self._movable for service in movable}:
+        for service in {service for movable in self._movable_tasks_by_node for service in movable}:
             replicas = self._view.services[service].mode.replicas
             count_max = max(self._view.replicas[service].values())
             if replicas > 1 and count_max > replicas_per_node_target(replicas):
                 yield service
 
-    def _best_services(self, source: int, loads: NDArray[np.float64]) -> list[ServiceKey]:
+    def _best_services_to_move(self, source: int, loads: NDArray[np.float64]) -> list[ServiceKey]:
         """Return the services of a node whose move to the emptiest one would gain most."""
         emptiest = int(np.where(self._view.accepts_new, loads, np.inf).argmin())
         ranked = []
-        for service in self._movable[source]:
-            load = self._load_of(self._spec(service))
+        for service in self._movable_tasks_by_node[source]:
+            load = self._task_load_by_node(self._service_spec(service))
             after = max(loads[source] - load[source], loads[emptiest] + load[emptiest])
-            if load[source] >= self._gain_min:
-                counts = self._room.replicas[service]
+            if load[source] >= self._load_reduction_min:
+                counts = self._placement_state.replicas[service]
                 beside = counts.get(emptiest, 0) - counts.get(source, 0)
                 ranked.append((round(float(after), 6), beside, service))
         return [service for _, _, service in sorted(ranked)[:SERVICES_TRIED_MAX]]
@@ -147,15 +153,17 @@ class _Balancer:
         allowed[source] = False
         rows = np.flatnonzero(allowed)
         rows = rows[np.argsort(self.loads()[rows], kind="stable")]
-        group = self._groups.get(service) or replacement_group(service, self._spec(service), 1)
-        self._groups[service] = group
+        group = self._task_group_by_service.get(service) or replacement_group(
+            service, self._service_spec(service), 1
+        )
+        self._task_group_by_service[service] = group
         for count in dict.fromkeys(
             min(size, len(rows)) for size in (*TARGET_BATCH_SIZES, len(rows))
         ):
             among = np.zeros(len(allowed), dtype=np.bool_)
             among[rows[:count]] = True
-            with self._room.only(self._room.ask(group), among):
-                placed_rows = place_group(self._room, group).rows if count else []
+            with self._placement_state.only(self._placement_state.ask(group), among):
+                placed_rows = place_group(self._placement_state, group).rows if count else []
             if placed_rows:
                 self._record_move(group, source, placed_rows[0])
                 nodes = self._view.nodes
@@ -164,29 +172,29 @@ class _Balancer:
 
     def _record_move(self, group: TaskGroup, source: int, target: int) -> None:
         """Count a task on its new node, and no longer on the old one."""
-        self._room.release(group, source)
+        self._placement_state.release(group, source)
         amounts = np.array(group.spec.task.reservations.counted)
-        self._used[source] -= amounts
-        self._used[target] += amounts
-        movable = self._movable[source]
+        self._used_resources[source] -= amounts
+        self._used_resources[target] += amounts
+        movable = self._movable_tasks_by_node[source]
         movable[group.service] -= 1
         if not movable[group.service]:
             del movable[group.service]
-            self._is_done[source] |= not movable
+            self._is_node_exhausted[source] |= not movable
 
-    def _spec(self, service: ServiceKey) -> ServiceSpec:
+    def _service_spec(self, service: ServiceKey) -> ServiceSpec:
         return self._view.services[service]
 
-    def _load_of(self, spec: ServiceSpec) -> NDArray[np.float64]:
+    def _task_load_by_node(self, spec: ServiceSpec) -> NDArray[np.float64]:
         """Return what one task adds to the load of each node, at most: float64[n_nodes]."""
         amounts = np.array(spec.task.reservations.counted, dtype=np.float64)
         added: NDArray[np.float64] = (amounts / np.maximum(self._capacity, 1)).max(axis=1)
         return added
 
-    def _counts(self, service: ServiceKey) -> NDArray[np.int64]:
+    def _replica_counts_by_node(self, service: ServiceKey) -> NDArray[np.int64]:
         """Return the replicas of a service on each node: int64[n_nodes]."""
         counts = np.zeros(len(self._view.nodes), dtype=np.int64)
-        for row, count in self._room.replicas[service].items():
+        for row, count in self._placement_state.replicas[service].items():
             counts[row] = count
         return counts
 
@@ -201,19 +209,19 @@ def _movable_tasks(
     """
     if not node.accepts_new:
         return {}
-    shares = Counter(share.service for share in node.running)
+    shares = Counter(tasks.service for tasks in node.running)
     return {
-        share.service: share.count
-        for share in node.running
-        if is_movable(share, unmovable)
-        and share.reservations.gpu is None
-        and shares[share.service] == 1
+        tasks.service: tasks.count
+        for tasks in node.running
+        if is_movable(tasks, unmovable)
+        and tasks.reservations.gpu is None
+        and shares[tasks.service] == 1
     }
 
 
-def _counted_resources(node: PlacementNode) -> tuple[int, int]:
+def _used_cpu_and_memory(node: PlacementNode) -> tuple[int, int]:
     """Return the CPU and memory that a node's tasks count toward its load."""
-    used = [(share.count, share.reservations.counted) for share in node.running]
+    used = [(tasks.count, tasks.reservations.counted) for tasks in node.running]
     return (
         sum(count * amounts[0] for count, amounts in used),
         sum(count * amounts[1] for count, amounts in used),

@@ -73,7 +73,7 @@ def plan_consolidation(
     rows = [
         row
         for row in _rows_worth_emptying(prices, tasks)
-        if _can_close(cluster.nodes[row], unmovable)
+        if _can_empty_node(cluster.nodes[row], unmovable)
     ]
     loads = node_loads(cluster, cluster.free)
     orders: list[Callable[[int], tuple[float, float]]] = [
@@ -87,21 +87,21 @@ def plan_consolidation(
     for order in orders:
         best = max(best, search.longest(sorted(rows, key=order)), key=lambda plan: plan.worth)
     emptied = tuple(cluster.nodes[row].node_id for row in sorted(best.rows))
-    after = node_loads(cluster, _free_after(cluster, best.moves))
+    after = node_loads(cluster, _free_capacity_after_moves(cluster, best.moves))
     return best.moves, emptied, (float(loads.max(initial=0.0)), float(after.max(initial=0.0)))
 
 
-def _shares_to_move(node: PlacementNode) -> list[RunningTasks]:
+def _tasks_to_move(node: PlacementNode) -> list[RunningTasks]:
     """Return the tasks that must move before a node can be shut down."""
     return [
-        share
-        for share in node.running
-        if share.spec is None or share.spec.mode.kind not in GLOBAL_KINDS
+        tasks
+        for tasks in node.running
+        if tasks.spec is None or tasks.spec.mode.kind not in GLOBAL_KINDS
     ]
 
 
 def _count_tasks_to_move(node: PlacementNode) -> int:
-    return sum(share.count for share in _shares_to_move(node))
+    return sum(tasks.count for tasks in _tasks_to_move(node))
 
 
 def _rows_worth_emptying(prices: NDArray[np.float64], tasks: NDArray[np.int64]) -> list[int]:
@@ -112,9 +112,9 @@ def _rows_worth_emptying(prices: NDArray[np.float64], tasks: NDArray[np.int64]) 
     return np.flatnonzero(in_use & (savings >= BENEFIT_RATIO_MIN * disruption)).tolist()
 
 
-def _can_close(node: PlacementNode, unmovable: AbstractSet[ServiceKey]) -> bool:
+def _can_empty_node(node: PlacementNode, unmovable: AbstractSet[ServiceKey]) -> bool:
     may_go = node.accepts_new and not node.is_manager
-    return may_go and all(is_movable(share, unmovable) for share in _shares_to_move(node))
+    return may_go and all(is_movable(tasks, unmovable) for tasks in _tasks_to_move(node))
 
 
 class _Search:
@@ -128,46 +128,46 @@ class _Search:
         tasks: NDArray[np.int64],
     ) -> None:
         self._cluster = cluster
-        self._budget_moves = budget_moves
+        self._moves_max = budget_moves
         self._prices = prices
-        self._tasks = tasks
-        self._nodes_max = _closable_nodes_max(cluster, tasks)
+        self._task_counts = tasks
+        self._emptied_nodes_max = _emptiable_nodes_upper_bound(cluster, tasks)
 
     def longest(self, order: Sequence[int]) -> _Consolidation:
         """Return the longest prefix of an order that can be closed, with single nodes added."""
-        sizes = np.cumsum([0, *(int(self._tasks[row]) for row in order)])
-        within = int(np.searchsorted(sizes, self._budget_moves, side="right")) - 1
-        low, high, best = 0, min(within, self._nodes_max), _NO_MOVES
+        sizes = np.cumsum([0, *(int(self._task_counts[row]) for row in order)])
+        within = int(np.searchsorted(sizes, self._moves_max, side="right")) - 1
+        low, high, best = 0, min(within, self._emptied_nodes_max), _NO_MOVES
         while low < high:
             middle = (low + high + 1) // 2
-            plan = self._try_closing(order[:middle])
+            plan = self._try_emptying_nodes(order[:middle])
             if plan is None:
                 high = middle - 1
             else:
                 low, best = middle, plan
         for row in order[low : low + EXTRA_NODES_MAX]:
-            size = len(best.moves) + int(self._tasks[row])
-            if size <= self._budget_moves and len(best.rows) < self._nodes_max:
-                best = self._try_closing([*best.rows, row]) or best
+            size = len(best.moves) + int(self._task_counts[row])
+            if size <= self._moves_max and len(best.rows) < self._emptied_nodes_max:
+                best = self._try_emptying_nodes([*best.rows, row]) or best
         return best
 
-    def _try_closing(self, rows: Sequence[int]) -> _Consolidation | None:
+    def _try_emptying_nodes(self, rows: Sequence[int]) -> _Consolidation | None:
         """Return the moves that empty these rows together; None if they cannot be emptied."""
         cluster, closing = self._cluster, frozenset(rows)
         cordoned = [
             replace(node, accepts_new=False)
             for row, node in enumerate(cluster.nodes)
-            if node.accepts_new and (row in closing or not self._tasks[row])
+            if node.accepts_new and (row in closing or not self._task_counts[row])
         ]
         sources: dict[tuple[ServiceKey, int], list[NodeId]] = {}
         specs: dict[tuple[ServiceKey, int], ServiceSpec] = {}
         for row in sorted(closing):
             node = cluster.nodes[row]
-            for share in _shares_to_move(node):
-                assert share.spec is not None
-                key = (share.service, id(share.spec))  # revisions of a service are moved apart
-                sources.setdefault(key, []).extend([node.node_id] * share.count)
-                specs[key] = share.spec
+            for tasks in _tasks_to_move(node):
+                assert tasks.spec is not None
+                key = (tasks.service, id(tasks.spec))  # revisions of a service are moved apart
+                sources.setdefault(key, []).extend([node.node_id] * tasks.count)
+                specs[key] = tasks.spec
         groups = [
             replacement_group(key[0], specs[key], len(listed)) for key, listed in sources.items()
         ]
@@ -200,13 +200,13 @@ class _Search:
         )
 
 
-def _closable_nodes_max(cluster: ClusterView, tasks: NDArray[np.int64]) -> int:
+def _emptiable_nodes_upper_bound(cluster: ClusterView, tasks: NDArray[np.int64]) -> int:
     """Return an upper bound of the nodes that can be emptied: the largest ones hold everything."""
     in_use = np.flatnonzero(tasks).tolist()
     kept = [
         (share.count * share.reservations.cpu_millis, share.count * share.reservations.memory_bytes)
         for row in in_use
-        for share in _shares_to_move(cluster.nodes[row])
+        for share in _tasks_to_move(cluster.nodes[row])
     ]
     needed = 0
     for column in range(2):  # CPU and memory, in which every node is limited
@@ -216,14 +216,14 @@ def _closable_nodes_max(cluster: ClusterView, tasks: NDArray[np.int64]) -> int:
     return max(len(in_use) - needed, 0)
 
 
-def _free_after(cluster: ClusterView, moves: Iterable[Move]) -> NDArray[np.int64]:
+def _free_capacity_after_moves(cluster: ClusterView, moves: Iterable[Move]) -> NDArray[np.int64]:
     """Return the free amounts after the moves."""
-    room = PlacementState(cluster)
+    state = PlacementState(cluster)
     for move in moves:
         source, target = cluster.rows[move.from_node], cluster.rows[move.to_node]
         running = cluster.nodes[source].running
-        spec = next(share.spec for share in running if share.service == move.service and share.spec)
-        ask = room.ask(replacement_group(move.service, spec, 1))
-        room.board.free[source] += ask.amounts
-        room.board.free[target] -= ask.amounts
-    return room.board.free
+        spec = next(tasks.spec for tasks in running if tasks.service == move.service and tasks.spec)
+        request = state.ask(replacement_group(move.service, spec, 1))
+        state.board.free[source] += request.amounts
+        state.board.free[target] -= request.amounts
+    return state.board.free

@@ -35,9 +35,9 @@ from dray.units import format_bytes, format_cpus
 __all__ = ["explain"]
 
 _MIB: Final = 1024**2
-_VALUES_MAX: Final = 5  # of a label, in a sentence
+_LABEL_VALUES_SHOWN_MAX: Final = 5  # of a label, in a sentence
 _NEEDS_LARGER_NODE: Final = "only a node with more"
-_RESERVATIONS: Final = "deploy.resources.reservations"
+_RESERVATIONS_KEY: Final = "deploy.resources.reservations"
 
 
 def explain(
@@ -57,7 +57,9 @@ def explain(
         return Unplaced(slots, (), None, "the cluster has no nodes: add one with dray node run")
     summary = ", ".join(f"{count.reason.value} ({count.nodes})" for count in counts)
     of_nodes = "the only node" if len(nodes) == 1 else f"all {len(nodes)} nodes"
-    nearest = _nearest_node(placement_state, placement_state.ask(group), masks, reasons)
+    nearest = _find_closest_fitting_node(
+        placement_state, placement_state.ask(group), masks, reasons
+    )
     change = _suggest_change(placement_state, group, masks, nearest, len(slots))
     advice = (
         f"{group.service.service} was refused by {of_nodes}: {summary}. {nearest.name} {change}"
@@ -69,8 +71,11 @@ def explain(
     return Unplaced(slots, tuple(counts), nearest, advice)
 
 
-def _nearest_node(
-    placement_state: PlacementState, ask: TaskRequest, masks: list[Mask], reasons: NDArray[np.int64]
+def _find_closest_fitting_node(
+    placement_state: PlacementState,
+    request: TaskRequest,
+    masks: list[Mask],
+    reasons: NDArray[np.int64],
 ) -> NearestNode:
     """Return the node that fails the fewest conditions, then has the smallest shortage."""
     n_nodes = len(placement_state.view.nodes)
@@ -78,63 +83,67 @@ def _nearest_node(
     for reason, mask in masks:
         if reason not in RESOURCE_REASONS and reason is not RefusalReason.GANG:
             failed += ~mask
-    lacking = _relative_shortage(placement_state, ask)
+    lacking = _relative_shortage(placement_state, request)
     row = int(np.lexsort((lacking, failed))[0])
-    shortages = _shortages(placement_state, ask, row)
+    shortages = _resource_shortages(placement_state, request, row)
     first = list(RefusalReason)[int(reasons[row])] if failed[row] else None
     node = placement_state.view.nodes[row]
     return NearestNode(node.node_id, node.name, first, shortages)
 
 
-def _relative_shortage(placement_state: PlacementState, ask: TaskRequest) -> NDArray[np.float64]:
+def _relative_shortage(
+    placement_state: PlacementState, request: TaskRequest
+) -> NDArray[np.float64]:
     """Return the shortage of each node, summed over resources as parts of the request."""
     free = placement_state.board.free
     lacking = np.zeros(len(free))
-    for column in ask.columns:
-        amount = float(ask.amounts[column])
+    for column in request.columns:
+        amount = float(request.amounts[column])
         lacking += np.maximum(1 - np.maximum(free[:, column].astype(np.float64), 0) / amount, 0)
-    if ask.gpu is not None:
-        asked = ask.gpu.count * ask.gpu.millis_per_gpu
-        usable = _usable_millis(placement_state, ask)
-        lacking += np.maximum(1 - usable / asked, 0)
+    if request.gpu is not None:
+        requested = request.gpu.count * request.gpu.millis_per_gpu
+        usable = _usable_gpu_millis(placement_state, request)
+        lacking += np.maximum(1 - usable / requested, 0)
     return lacking
 
 
-def _usable_millis(placement_state: PlacementState, ask: TaskRequest) -> NDArray[np.int64]:
+def _usable_gpu_millis(placement_state: PlacementState, request: TaskRequest) -> NDArray[np.int64]:
     """Return the most that each node's GPUs offer of the request: int64[n_nodes]."""
-    assert ask.gpu is not None
-    devices = np.maximum(placement_state.board.usable_devices(ask, slice(None)), 0)
-    if ask.gpu.millis_per_gpu == GPU_MILLIS_WHOLE:
+    assert request.gpu is not None
+    devices = np.maximum(placement_state.board.usable_devices(request, slice(None)), 0)
+    if request.gpu.millis_per_gpu == GPU_MILLIS_WHOLE:
         whole: NDArray[np.int64] = (devices == GPU_MILLIS_WHOLE).sum(axis=1) * GPU_MILLIS_WHOLE
         return whole
     most: NDArray[np.int64] = devices.max(axis=1, initial=0)
     return most
 
 
-def _shortages(placement_state: PlacementState, ask: TaskRequest, row: int) -> tuple[Shortage, ...]:
+def _resource_shortages(
+    placement_state: PlacementState, request: TaskRequest, row: int
+) -> tuple[Shortage, ...]:
     view = placement_state.view
     free = placement_state.board.free[row]
     shortages = [
         Shortage(
             resource_reason(column),
-            int(ask.amounts[column]),
+            int(request.amounts[column]),
             max(int(free[column]), 0),
             view.resources[column] if column >= len(RESOURCES) else "",
         )
-        for column in ask.columns
-        if column != TASKS_COLUMN and free[column] < ask.amounts[column]
+        for column in request.columns
+        if column != TASKS_COLUMN and free[column] < request.amounts[column]
     ]
     known = set(view.resources[len(RESOURCES) :])
     shortages += [
         Shortage(RefusalReason.GENERIC, generic.quantity, 0, generic.kind)
-        for generic in ask.spec.task.reservations.generic
+        for generic in request.spec.task.reservations.generic
         if generic.kind not in known
     ]
-    if ask.gpu is not None:
-        asked = ask.gpu.count * ask.gpu.millis_per_gpu
-        usable = int(_usable_millis(placement_state, ask)[row])
-        if usable < asked:
-            shortages.append(Shortage(RefusalReason.GPU, asked, usable))
+    if request.gpu is not None:
+        requested = request.gpu.count * request.gpu.millis_per_gpu
+        usable = int(_usable_gpu_millis(placement_state, request)[row])
+        if usable < requested:
+            shortages.append(Shortage(RefusalReason.GPU, requested, usable))
     return tuple(shortages)
 
 
@@ -149,7 +158,7 @@ def _suggest_change(
     node = placement_state.view.nodes[placement_state.view.rows[nearest.node_id]]
     if nearest.reason is None and nearest.shortages:
         lacks = " and ".join(_format_shortage(shortage) for shortage in nearest.shortages)
-        reduction = _reduction(placement_state, group, masks, nearest, waiting)
+        reduction = _suggest_smaller_reservation(placement_state, group, masks, nearest, waiting)
         return f"comes closest: it has {lacks}; {reduction}"
     if nearest.reason is None:
         return "would fit, but the project is placed whole or not at all (x-dray.gang)"
@@ -165,7 +174,7 @@ def _suggest_change(
     )
 
 
-def _reduction(
+def _suggest_smaller_reservation(
     placement_state: PlacementState,
     group: TaskGroup,
     masks: list[Mask],
@@ -200,14 +209,14 @@ def _format_shortage(shortage: Shortage) -> str:
     """Return the free and the requested amount, in words."""
     match shortage.reason:
         case RefusalReason.CPU:
-            free, asked = format_cpus(shortage.free), format_cpus(shortage.asked)
-            return f"{free} of {asked} CPUs free"
+            free, requested = format_cpus(shortage.free), format_cpus(shortage.asked)
+            return f"{free} of {requested} CPUs free"
         case RefusalReason.MEMORY | RefusalReason.DISK:
-            free, asked = _format_size(shortage.free), format_bytes(shortage.asked)
-            return f"{free} of {asked} {shortage.reason.value} free"
+            free, requested = _format_size(shortage.free), format_bytes(shortage.asked)
+            return f"{free} of {requested} {shortage.reason.value} free"
         case RefusalReason.GPU:
-            asked = format_cpus(shortage.asked)
-            return f"{format_cpus(shortage.free)} of {asked} GPUs free for it"
+            requested = format_cpus(shortage.asked)
+            return f"{format_cpus(shortage.free)} of {requested} GPUs free for it"
         case _:
             name = shortage.kind or shortage.reason.value
             return f"{shortage.free} of {shortage.asked} {name} free"
@@ -217,9 +226,9 @@ def _format_reservation(shortage: Shortage, amount: int) -> str:
     """Return the line of the Compose file that requests a smaller amount."""
     match shortage.reason:
         case RefusalReason.CPU:
-            return f'{_RESERVATIONS}.cpus: "{format_cpus(amount)}"'
+            return f'{_RESERVATIONS_KEY}.cpus: "{format_cpus(amount)}"'
         case RefusalReason.MEMORY:
-            return f"{_RESERVATIONS}.memory: {_format_size(amount)}"
+            return f"{_RESERVATIONS_KEY}.memory: {_format_size(amount)}"
         case RefusalReason.DISK:
             return f"x-dray.disk: {_format_size(amount)}"
         case RefusalReason.PIDS:
@@ -229,7 +238,7 @@ def _format_reservation(shortage: Shortage, amount: int) -> str:
                 return f"x-dray.gpu.fraction: {format_cpus(amount)}"
             return f"x-dray.gpu.count: {amount // GPU_MILLIS_WHOLE}"
         case _:
-            return f"{_RESERVATIONS}.generic_resources: {shortage.kind} {amount}"
+            return f"{_RESERVATIONS_KEY}.generic_resources: {shortage.kind} {amount}"
 
 
 def _format_size(size_bytes: int) -> str:
@@ -243,7 +252,7 @@ def _describe_failed_condition(
     """Return the condition that the node fails, and what would change it."""
     match reason:
         case RefusalReason.CONSTRAINT:
-            return _explain_node_mismatch(placement_state, group, node)
+            return _describe_failed_constraints(placement_state, group, node)
         case RefusalReason.TAINT:
             taints = ", ".join(f"{t.key}={t.value}" if t.value else t.key for t in node.taints)
             return f"it is tainted; x-dray.tolerations: [{taints}] would tolerate it"
@@ -255,8 +264,8 @@ def _describe_failed_condition(
             return f"it runs an older release, which cannot {lacks}; upgrade dray there"
         case RefusalReason.PINNED_ELSEWHERE if group.spec.mode.kind in GLOBAL_KINDS:
             return "this task belongs to another node: every node has one of its own"
-        case RefusalReason.PINNED_ELSEWHERE if _lacks_mount(group, node):
-            return _why_excluded(group)
+        case RefusalReason.PINNED_ELSEWHERE if _is_excluded_by_data(group, node):
+            return _describe_data_exclusion(group)
         case RefusalReason.PINNED_ELSEWHERE if group.household is not None:
             return "services that share volumes with it are, or will be, on another node"
         case RefusalReason.HOUSEHOLD:
@@ -285,18 +294,18 @@ def _describe_failed_condition(
             )
         case RefusalReason.DEVICE:
             return (
-                f"{_RESERVATIONS}.devices names devices; only count and capabilities: [gpu] are "
-                "supported"
+                f"{_RESERVATIONS_KEY}.devices names devices; only count and capabilities: [gpu] "
+                "are supported"
             )
         case _:
             return f"{reason.value} excludes it"
 
 
-def _lacks_mount(group: TaskGroup, node: PlacementNode) -> bool:
+def _is_excluded_by_data(group: TaskGroup, node: PlacementNode) -> bool:
     return group.among is not None and node.node_id not in group.among
 
 
-def _why_excluded(group: TaskGroup) -> str:
+def _describe_data_exclusion(group: TaskGroup) -> str:
     """Return why a node is not among those that a task's data allows."""
     if any(mount.kind is MountKind.BIND for mount in group.spec.task.container.mounts):
         return (
@@ -306,7 +315,7 @@ def _why_excluded(group: TaskGroup) -> str:
     return "it has a stale copy of the volume; see `dray volume ls` and `dray volume recover`"
 
 
-def _explain_node_mismatch(
+def _describe_failed_constraints(
     placement_state: PlacementState, group: TaskGroup, node: PlacementNode
 ) -> str:
     """Return the constraints that the node fails, the existing values, and what would help."""
@@ -324,7 +333,9 @@ def _explain_node_mismatch(
         if constraint_matcher(constraint)(node_value):
             continue
         values = sorted(value for value in numbers if value is not None)
-        names = ", ".join(values[:_VALUES_MAX]) + (" …" if len(values) > _VALUES_MAX else "")
+        names = ", ".join(values[:_LABEL_VALUES_SHOWN_MAX]) + (
+            " …" if len(values) > _LABEL_VALUES_SHOWN_MAX else ""
+        )
         change = _suggest_constraint_fix(node, constraint, node_value)
         reasons.append(f"{text} does not match (nodes have {names or 'no such label'}); {change}")
     return f"of deploy.placement.constraints, {' and '.join(reasons)}"

@@ -32,17 +32,12 @@ class Move:
     gpu_ids: tuple[str, ...] = ()
 
 
-def is_movable(share: RunningTasks, unmovable: AbstractSet[ServiceKey]) -> bool:
-    """Return whether the tasks of a share may be moved.
-
-    Args:
-        share: The share.
-        unmovable: Services that are not moved.
-    """
-    spec = share.spec
-    if spec is None or share.pinned or share.ending or spec.dray.singleton:
+def is_movable(tasks: RunningTasks, unmovable: AbstractSet[ServiceKey]) -> bool:
+    """Return whether these running tasks may be moved; `unmovable` lists services that stay."""
+    spec = tasks.spec
+    if spec is None or tasks.pinned or tasks.ending or spec.dray.singleton:
         return False
-    return spec.mode.kind is ServiceModeKind.REPLICATED and share.service not in unmovable
+    return spec.mode.kind is ServiceModeKind.REPLICATED and tasks.service not in unmovable
 
 
 def node_loads(cluster: ClusterView, free: NDArray[np.int64]) -> NDArray[np.float64]:

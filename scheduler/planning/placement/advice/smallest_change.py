@@ -45,10 +45,12 @@ RESOURCE_REASONS: Final = frozenset(
 )
 """Refusal reasons that a smaller reservation could resolve."""
 
-_BYTE_REASONS: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
+_BYTE_SIZED_RESOURCES: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
 _MIB: Final = 1024**2
-_IGNORED_FOR_RESERVATION: Final = RESOURCE_REASONS | {RefusalReason.GANG}
-_IGNORED_FOR_REPLICA_LIMIT: Final = frozenset({RefusalReason.REPLICAS_PER_NODE, RefusalReason.GANG})
+_REASONS_IGNORED_FOR_RESERVATION: Final = RESOURCE_REASONS | {RefusalReason.GANG}
+_REASONS_IGNORED_FOR_REPLICA_LIMIT: Final = frozenset(
+    {RefusalReason.REPLICAS_PER_NODE, RefusalReason.GANG}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,13 +84,13 @@ def reduce_reservation(
         shortage: The only shortage of the nearest node, which has some of the resource.
         waiting: Tasks of the group that find no room.
     """
-    ask = placement_state.ask(group)
-    near = evaluate_affinities(placement_state, group, ask)
-    if near is not None and (near.caps or near.needs_seed):
+    request = placement_state.ask(group)
+    affinity = evaluate_affinities(placement_state, group, request)
+    if affinity is not None and (affinity.caps or affinity.needs_seed):
         return ReducedReservation(
             shortage.free, 1
         )  # where one goes decides where the others may go
-    counts = _FitCounter(placement_state, group, ask, masks, shortage, waiting)
+    counts = _FitCounter(placement_state, group, request, masks, shortage, waiting)
     amount = _largest_sufficient_amount(lambda less: counts.fits(less) == waiting, shortage)
     if amount:
         return ReducedReservation(amount, waiting, counts.others)
@@ -98,7 +100,7 @@ def reduce_reservation(
 
 def _largest_sufficient_amount(is_enough: Callable[[int], bool], shortage: Shortage) -> int:
     """Return the largest amount below the requested one that is small enough; 0: none is."""
-    unit = _MIB if shortage.reason in _BYTE_REASONS and shortage.free >= _MIB else 1
+    unit = _MIB if shortage.reason in _BYTE_SIZED_RESOURCES and shortage.free >= _MIB else 1
     if shortage.reason is RefusalReason.GPU and shortage.asked >= GPU_MILLIS_WHOLE:
         unit = GPU_MILLIS_WHOLE
     low, high = 0, -(-shortage.asked // unit)  # the requested amount is too much
@@ -117,34 +119,38 @@ class _FitCounter:
         self,
         placement_state: PlacementState,
         group: TaskGroup,
-        ask: TaskRequest,
+        request: TaskRequest,
         masks: list[Mask],
         shortage: Shortage,
         waiting: int,
     ) -> None:
-        replaceable, returned = _replaceable_tasks(placement_state, group, ask)
+        replaceable, returned = _replaceable_tasks(placement_state, group, request)
         is_open = np.logical_and.reduce(
-            [mask for reason, mask in masks if reason not in _IGNORED_FOR_RESERVATION]
+            [mask for reason, mask in masks if reason not in _REASONS_IGNORED_FOR_RESERVATION]
         )
         rows = np.flatnonzero(is_open | (replaceable > 0))
-        self._waiting = waiting
+        self._pending_task_count = waiting
         self.others = int(replaceable.sum())
         free = placement_state.board.free[rows]
         free = np.where(free == UNLIMITED, UNLIMITED, np.maximum(free + returned[rows], 0))
-        most = _fit_by_other_resources(
-            placement_state, ask, rows, free, shortage, replaceable[rows]
+        most = _count_fits_by_other_resources(
+            placement_state, request, rows, free, shortage, replaceable[rows]
         )
-        if per_node_max := ask.spec.placement.replicas_per_node_max:
+        if per_node_max := request.spec.placement.replicas_per_node_max:
             have = _replicas_per_node(placement_state, group)[rows] - replaceable[rows]
             most = np.minimum(most, np.maximum(per_node_max - have, 0))
         most = np.minimum(most, waiting + self.others)
-        self._fit_max = np.where(is_open[rows], most, np.minimum(most, replaceable[rows]))
-        self._fit_by_amount = _fit_by_amount(placement_state, ask, rows, free, shortage)
+        self._fitting_tasks_max_by_node = np.where(
+            is_open[rows], most, np.minimum(most, replaceable[rows])
+        )
+        self._fit_counter_for_amount = _fit_counter_for_amount(
+            placement_state, request, rows, free, shortage
+        )
 
     def fits(self, amount: int) -> int:
         """Return the number of pending tasks that fit if each task reserves this amount."""
-        held = np.minimum(self._fit_by_amount(amount), self._fit_max)
-        return min(max(int(held.sum()) - self.others, 0), self._waiting)
+        held = np.minimum(self._fit_counter_for_amount(amount), self._fitting_tasks_max_by_node)
+        return min(max(int(held.sum()) - self.others, 0), self._pending_task_count)
 
 
 def suggest_replicas_per_node(
@@ -160,24 +166,24 @@ def suggest_replicas_per_node(
         masks: Every condition of one of its tasks.
         waiting: Tasks of the group that find no room.
     """
-    ask = placement_state.ask(group)
-    current_limit = ask.spec.placement.replicas_per_node_max
+    request = placement_state.ask(group)
+    current_limit = request.spec.placement.replicas_per_node_max
     is_open = np.logical_and.reduce(
-        [mask for reason, mask in masks if reason not in _IGNORED_FOR_REPLICA_LIMIT]
+        [mask for reason, mask in masks if reason not in _REASONS_IGNORED_FOR_REPLICA_LIMIT]
     )
     rows = np.flatnonzero(is_open)
     free = np.maximum(placement_state.board.free[rows], 0)
     none = np.zeros(len(rows), dtype=np.int64)
     most = np.minimum(
-        _fit_by_other_resources(placement_state, ask, rows, free, None, none), waiting
+        _count_fits_by_other_resources(placement_state, request, rows, free, None, none), waiting
     )
     have = _replicas_per_node(placement_state, group)[rows]
 
     def fits(per_node_max: int) -> int:
         return min(int(np.clip(per_node_max - have, 0, most).sum()), waiting)
 
-    near = evaluate_affinities(placement_state, group, ask)
-    if near is not None and (near.caps or near.needs_seed):
+    affinity = evaluate_affinities(placement_state, group, request)
+    if affinity is not None and (affinity.caps or affinity.needs_seed):
         return current_limit + 1, 1  # where one goes decides where the others may go
     enough = (
         limit
@@ -196,9 +202,9 @@ def _replicas_per_node(placement_state: PlacementState, group: TaskGroup) -> NDA
     return have
 
 
-def _fit_by_other_resources(
+def _count_fits_by_other_resources(
     placement_state: PlacementState,
-    ask: TaskRequest,
+    request: TaskRequest,
     rows: NDArray[np.intp],
     free: NDArray[np.int64],
     shortage: Shortage | None,
@@ -208,27 +214,27 @@ def _fit_by_other_resources(
 
     Args:
         placement_state: The cluster.
-        ask: The requests of each task.
+        request: The requests of each task.
         rows: The nodes.
         free: int64[n_rows, n_resources], the free amounts without the `own` tasks.
         shortage: The resource to ignore, or None.
         own: int64[n_rows], tasks that have their ports and devices already.
     """
     most = np.full(len(rows), UNLIMITED, dtype=np.int64)
-    for column in ask.columns:
+    for column in request.columns:
         if shortage is None or not _is_shortage_column(placement_state, column, shortage):
-            most = np.minimum(most, free[:, column] // ask.amounts[column])
-    if ask.ports:
-        ports = port_capacity(placement_state, ask)[rows]
+            most = np.minimum(most, free[:, column] // request.amounts[column])
+    if request.ports:
+        ports = port_capacity(placement_state, request)[rows]
         most = np.minimum(most, np.where(ports < UNLIMITED - own, ports + own, ports))
-    if ask.gpu is not None and (shortage is None or shortage.reason is not RefusalReason.GPU):
-        millis = ask.gpu.count * ask.gpu.millis_per_gpu
-        most = np.minimum(most, _fit_by_gpus(placement_state, ask, rows)(millis))
+    if request.gpu is not None and (shortage is None or shortage.reason is not RefusalReason.GPU):
+        millis = request.gpu.count * request.gpu.millis_per_gpu
+        most = np.minimum(most, _fit_counter_for_gpus(placement_state, request, rows)(millis))
     return most
 
 
 def _replaceable_tasks(
-    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest
+    placement_state: PlacementState, group: TaskGroup, request: TaskRequest
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Return the service's tasks on each node that can be counted as waiting, and their amounts.
 
@@ -247,40 +253,40 @@ def _replaceable_tasks(
             for running in placement_state.view.nodes[row].running
             if running.service == group.service
         ]
-        placed = max(count - sum(share.count for share in run), 0)
-        counts[row], returned[row] = placed, placed * ask.amounts
-        for share in () if stays else run:
-            left = share.count - share.ending
+        placed = max(count - sum(tasks.count for tasks in run), 0)
+        counts[row], returned[row] = placed, placed * request.amounts
+        for tasks in () if stays else run:
+            left = tasks.count - tasks.ending
             counts[row] += left
             returned[row] += left * reservation_row(
-                share.reservations, placement_state.view.resources
+                tasks.reservations, placement_state.view.resources
             )
     return counts, returned
 
 
-def _fit_by_amount(
+def _fit_counter_for_amount(
     placement_state: PlacementState,
-    ask: TaskRequest,
+    request: TaskRequest,
     rows: NDArray[np.intp],
     free: NDArray[np.int64],
     shortage: Shortage,
 ) -> Callable[[int], NDArray[np.int64]]:
     """Return a function from an amount to the number of tasks that each row holds with it."""
     if shortage.reason is RefusalReason.GPU:
-        return _fit_by_gpus(placement_state, ask, rows)
+        return _fit_counter_for_gpus(placement_state, request, rows)
     [column] = (
-        index for index in ask.columns if _is_shortage_column(placement_state, index, shortage)
+        index for index in request.columns if _is_shortage_column(placement_state, index, shortage)
     )
     return lambda amount: np.asarray(free[:, column] // amount, dtype=np.int64)
 
 
-def _fit_by_gpus(
-    placement_state: PlacementState, ask: TaskRequest, rows: NDArray[np.intp]
+def _fit_counter_for_gpus(
+    placement_state: PlacementState, request: TaskRequest, rows: NDArray[np.intp]
 ) -> Callable[[int], NDArray[np.int64]]:
     """Return a function from thousandths of GPUs to the number of tasks that each row holds."""
-    assert ask.gpu is not None
-    devices = np.maximum(placement_state.board.usable_devices(ask, rows), 0)
-    if ask.gpu.millis_per_gpu < GPU_MILLIS_WHOLE:  # of one device
+    assert request.gpu is not None
+    devices = np.maximum(placement_state.board.usable_devices(request, rows), 0)
+    if request.gpu.millis_per_gpu < GPU_MILLIS_WHOLE:  # of one device
         return lambda amount: np.asarray((devices // amount).sum(axis=1), dtype=np.int64)
     whole = (devices == GPU_MILLIS_WHOLE).sum(axis=1) * GPU_MILLIS_WHOLE
     return lambda amount: np.asarray(whole // amount, dtype=np.int64)

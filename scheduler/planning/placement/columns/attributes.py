@@ -28,15 +28,15 @@ class NodeAttributes:
         """Keep the nodes."""
         self.nodes = nodes
         self.masks: dict[Hashable, Any] = {}
-        self._codes: dict[str, tuple[NDArray[np.intp], dict[str | None, int]]] = {}
-        self._prices: dict[str, NDArray[np.float64]] = {}
+        self._encoded_by_attribute: dict[str, tuple[NDArray[np.intp], dict[str | None, int]]] = {}
+        self._prices_by_label: dict[str, NDArray[np.float64]] = {}
 
     def codes(self, key: str) -> tuple[NDArray[np.intp], dict[str | None, int]] | None:
         """Return a code for the value of each node, intp[n_nodes], and the code of each value.
 
         None if there is no such attribute. A node without the label has the value None.
         """
-        column = self._codes.get(key)
+        column = self._encoded_by_attribute.get(key)
         if column is not None:
             return column
         read = attribute_reader(key)
@@ -45,7 +45,7 @@ class NodeAttributes:
         numbers: dict[str | None, int] = {}
         codes = [numbers.setdefault(read(node), len(numbers)) for node in self.nodes]
         column = (np.array(codes, dtype=np.intp), numbers)
-        self._codes[key] = column
+        self._encoded_by_attribute[key] = column
         return column
 
     def mask(self, key: Hashable, test: Callable[[PlacementNode], bool]) -> NDArray[np.bool_]:
@@ -58,21 +58,21 @@ class NodeAttributes:
 
     def keep(self, key: Hashable, value: object) -> None:
         """Cache a value that depends only on the attributes, evicting the oldest entries."""
-        self.masks = _keep_newest({**self.masks, key: value}, CACHED_MASKS_MAX)
+        self.masks = _trim_to_newest_entries({**self.masks, key: value}, CACHED_MASKS_MAX)
 
     def prices(self, label: str) -> NDArray[np.float64]:
         """Return each node's price: float64[n_nodes].
 
         A node without a valid price counts as the most expensive one; without any, all cost 1.
         """
-        prices = self._prices.get(label)
+        prices = self._prices_by_label.get(label)
         if prices is None:
             parsed = [_parse_price(node, label) for node in self.nodes]
             price_max = max((price for price in parsed if price is not None), default=1.0)
             prices = np.array(
                 [price_max if price is None else price for price in parsed], dtype=np.float64
             )
-            self._prices[label] = prices
+            self._prices_by_label[label] = prices
         return prices
 
     def price_ranks(self, label: str) -> NDArray[np.int64]:
@@ -90,7 +90,7 @@ def _parse_price(node: PlacementNode, label: str) -> float | None:
     return price if 0 <= price < float("inf") else None
 
 
-def _keep_newest(values: dict[Hashable, Any], most: int) -> dict[Hashable, Any]:
+def _trim_to_newest_entries(values: dict[Hashable, Any], most: int) -> dict[Hashable, Any]:
     """Return the newest entries. Mappings are replaced, never mutated: other threads read them."""
     excess = len(values) - most
     return dict(islice(values.items(), excess, None)) if excess > 0 else values

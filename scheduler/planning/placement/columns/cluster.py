@@ -45,7 +45,7 @@ __all__ = [
 UNLIMITED: Final = 2**63 - 1  # the largest signed 64-bit integer
 """Free amount of a resource that the node is not limited in; it never decreases."""
 
-_FREE_MIN: Final = -(2**62)  # larger deficits are clipped; real ones are far smaller
+_FREE_AMOUNT_MIN: Final = -(2**62)  # larger deficits are clipped; real ones are far smaller
 _PERCENT: Final = 100
 
 
@@ -135,9 +135,9 @@ def cluster_view(
     models = tuple(sorted({gpu.model for node in ordered for gpu in node.capacity.gpus}))
     n_devices = max((len(node.capacity.gpus) for node in ordered), default=0)
     columns = _Columns(ordered, rules, resources, models, n_devices)
-    tally = _Totals({}, {}, {}, {}, {}, 0)
+    totals = _Totals({}, {}, {}, {}, {}, 0)
     for node in ordered:
-        tally.count(node.node_id, node.running, 1)
+        totals.count(node.node_id, node.running, 1)
     held = NodeRows(ordered)
     return ClusterView(
         held,
@@ -150,12 +150,12 @@ def cluster_view(
         columns.gpu_model,
         models,
         np.array([node.accepts_new for node in ordered], dtype=np.bool_),
-        tally.replicas,
-        tally.services,
-        tally.repellers,
-        tally.ports,
-        tally.kinds,
-        tally.tasks,
+        totals.replicas,
+        totals.services,
+        totals.repellers,
+        totals.ports,
+        totals.kinds,
+        totals.tasks,
         NodeAttributes(held),
     )
 
@@ -183,17 +183,15 @@ def update_view(
         kept = {node.node_id: node for node in view.nodes if node.node_id not in removed_ids}
         return cluster_view(list({**kept, **updated}.values()), view.rules)
     change = _compute_delta(view, updated)
-    lineage, position = ViewCache(), 0
+    cache, position = ViewCache(), 0
     drift = view.drift + change.turnover
     if change.same_attributes:
-        lineage, position = view.lineage.record_update(
-            view.position, change.rows, drift, view.tasks
-        )
+        cache, position = view.lineage.record_update(view.position, change.rows, drift, view.tasks)
     accepts_new = view.accepts_new.copy()
     accepts_new[change.rows] = [change.nodes[row].accepts_new for row in change.rows]
     recomputed = [change.nodes[row] for row in change.anew]
     capacity, free, gpu_free, gpu_model = _recompute_rows(view, change.free, recomputed)
-    tally = change.tally
+    totals = change.tally
     return ClusterView(
         change.nodes,
         view.rules,
@@ -205,14 +203,14 @@ def update_view(
         gpu_model,
         view.models,
         accepts_new,
-        tally.replicas,
-        tally.services,
-        tally.repellers,
-        tally.ports,
-        tally.kinds,
-        tally.tasks,
+        totals.replicas,
+        totals.services,
+        totals.repellers,
+        totals.ports,
+        totals.kinds,
+        totals.tasks,
         view.attributes if change.same_attributes else NodeAttributes(change.nodes),
-        lineage,
+        cache,
         position,
         drift if position else 0,
     )
@@ -245,7 +243,7 @@ def _compute_delta(view: ClusterView, updated: Mapping[NodeId, PlacementNode]) -
     """Return the difference that changed nodes make to a view."""
     changed = {view.rows[node_id]: node for node_id, node in updated.items()}
     rows = sorted(changed)
-    tally = _Totals(
+    totals = _Totals(
         dict(view.replicas),
         dict(view.services),
         dict(view.repellers),
@@ -259,11 +257,11 @@ def _compute_delta(view: ClusterView, updated: Mapping[NodeId, PlacementNode]) -
     anew: list[int] = []
     for row in rows:
         old, new = view.nodes[row], changed[row]
-        same_attributes &= _attributes(old) == _attributes(new)
-        removed, added = _diff_shares(old.running, new.running)
-        turnover += tally.replace(new.node_id, removed, added)
+        same_attributes &= _attribute_fingerprint(old) == _attribute_fingerprint(new)
+        removed, added = _diff_running_tasks(old.running, new.running)
+        turnover += totals.replace(new.node_id, removed, added)
         is_same = old.capacity == new.capacity and old.labels == new.labels
-        amounts = _adjust_free(free[row].tolist(), removed, added, view.resources)
+        amounts = _adjust_free_capacity(free[row].tolist(), removed, added, view.resources)
         if is_same and amounts is not None and not new.capacity.gpus:
             free[row] = amounts
         else:
@@ -273,45 +271,47 @@ def _compute_delta(view: ClusterView, updated: Mapping[NodeId, PlacementNode]) -
         view.nodes.replaced(changed),
         free,
         tuple(anew),
-        tally,
+        totals,
         turnover,
         same_attributes,
     )
 
 
-def _diff_shares(
+def _diff_running_tasks(
     old: Sequence[RunningTasks], new: Sequence[RunningTasks]
 ) -> tuple[list[RunningTasks], list[RunningTasks]]:
-    """Return the removed shares and the added ones."""
-    removed, added = _unmatched(old, new, id)  # most are identical objects
-    return _unmatched(removed, added, _share_key) if removed and added else (removed, added)
+    """Return the removed and the added entries of a node's running tasks."""
+    removed, added = _diff_by_key(old, new, id)  # most are identical objects
+    return (
+        _diff_by_key(removed, added, _running_tasks_key) if removed and added else (removed, added)
+    )
 
 
-def _unmatched(
+def _diff_by_key(
     old: Sequence[RunningTasks],
     new: Sequence[RunningTasks],
     key: Callable[[RunningTasks], Hashable],
 ) -> tuple[list[RunningTasks], list[RunningTasks]]:
-    """Return the shares that are only in the old list, and only in the new one, by a key."""
+    """Return the entries that are only in the old list, and only in the new one, by a key."""
     unmatched: dict[Hashable, list[RunningTasks]] = {}
-    for share in old:
-        unmatched.setdefault(key(share), []).append(share)
+    for tasks in old:
+        unmatched.setdefault(key(tasks), []).append(tasks)
     added = []
-    for share in new:
-        same = unmatched.get(key(share))
+    for tasks in new:
+        same = unmatched.get(key(tasks))
         if same:
             same.pop()
         else:
-            added.append(share)
-    return [share for shares in unmatched.values() for share in shares], added
+            added.append(tasks)
+    return [tasks for shares in unmatched.values() for tasks in shares], added
 
 
-def _share_key(share: RunningTasks) -> Hashable:
-    """Return a share's key; specifications are compared by identity, since they are shared."""
-    return (share.service, share.count, id(share.reservations), id(share.spec), share.gpu_ids)
+def _running_tasks_key(tasks: RunningTasks) -> Hashable:
+    """Return an entry's key; specifications are shared, so they are compared by identity."""
+    return (tasks.service, tasks.count, id(tasks.reservations), id(tasks.spec), tasks.gpu_ids)
 
 
-def _adjust_free(
+def _adjust_free_capacity(
     free: list[int],
     removed: Sequence[RunningTasks],
     added: Sequence[RunningTasks],
@@ -319,15 +319,15 @@ def _adjust_free(
 ) -> list[int] | None:
     """Return the free amounts with other tasks; None if they were or would be clipped."""
     for sign, shares in ((1, removed), (-1, added)):
-        for share in shares:
-            amounts = kind_row(kind_of(share.reservations), resources)
+        for tasks in shares:
+            amounts = kind_row(kind_of(tasks.reservations), resources)
             free = [
-                have if have == UNLIMITED else have + sign * share.count * amount
+                have if have == UNLIMITED else have + sign * tasks.count * amount
                 for have, amount in zip(free, amounts, strict=True)
             ]
-            if min(free) <= _FREE_MIN:
+            if min(free) <= _FREE_AMOUNT_MIN:
                 return None
-    return free if min(free) > _FREE_MIN else None
+    return free if min(free) > _FREE_AMOUNT_MIN else None
 
 
 # ---- columns -------------------------------------------------------------------------------------
@@ -364,7 +364,7 @@ def _with_replaced_rows(
     return copied
 
 
-def _attributes(node: PlacementNode) -> tuple[object, ...]:
+def _attribute_fingerprint(node: PlacementNode) -> tuple[object, ...]:
     return (
         node.name,
         node.labels,
@@ -415,7 +415,7 @@ class _Columns:
             if node.capacity.gpus:
                 model_codes = [codes[gpu.model] for gpu in node.capacity.gpus]
                 self.gpu_model[row, : len(model_codes)] = model_codes
-                self.gpu_free[row, : len(model_codes)] = _free_devices(node)
+                self.gpu_free[row, : len(model_codes)] = _free_gpu_millis(node)
 
 
 def _capacity_row(
@@ -456,16 +456,16 @@ def _free_amounts(
     demands: list[list[int]] = []
     entries: list[tuple[int, int, int]] = []
     for row, node in enumerate(nodes):
-        for share in node.running:
-            number = numbers.get(id(share.reservations))
+        for tasks in node.running:
+            number = numbers.get(id(tasks.reservations))
             if number is None:
-                number = numbers[id(share.reservations)] = len(demands)
-                demands.append(kind_row(kind_of(share.reservations), resources))
-            entries.append((row, number, share.count))
+                number = numbers[id(tasks.reservations)] = len(demands)
+                demands.append(kind_row(kind_of(tasks.reservations), resources))
+            entries.append((row, number, tasks.count))
     if not entries:
         return capacity.copy()
     total = sum(count for _, _, count in entries)
-    if max(map(max, demands)) * total < -_FREE_MIN:
+    if max(map(max, demands)) * total < -_FREE_AMOUNT_MIN:
         rows, kinds, counts = np.array(entries, dtype=np.int64).T
         used = np.zeros_like(capacity)
         np.add.at(used, rows, np.array(demands, dtype=np.int64)[kinds] * counts[:, None])
@@ -476,24 +476,26 @@ def _free_amounts(
             have if have == UNLIMITED else have - amount * count
             for have, amount in zip(remaining[row], demands[number], strict=True)
         ]
-    return np.array([[max(have, _FREE_MIN) for have in row] for row in remaining], dtype=np.int64)
+    return np.array(
+        [[max(have, _FREE_AMOUNT_MIN) for have in row] for row in remaining], dtype=np.int64
+    )
 
 
-def _free_devices(node: PlacementNode) -> list[int]:
+def _free_gpu_millis(node: PlacementNode) -> list[int]:
     """Return the free part of each device, in thousandths."""
     gpus = node.capacity.gpus
     free = [GPU_MILLIS_WHOLE] * len(gpus)
     number = {gpu.id: index for index, gpu in enumerate(gpus)}
     unassigned: list[GpuRequest] = []
-    for share in node.running:
-        request = share.reservations.gpu
+    for tasks in node.running:
+        request = tasks.reservations.gpu
         if request is None:
             continue
-        for device_ids in share.gpu_ids:
+        for device_ids in tasks.gpu_ids:
             for device_id in device_ids:
                 if device_id in number:
                     free[number[device_id]] -= request.millis_per_gpu
-        unassigned += [request] * (share.count - len(share.gpu_ids))
+        unassigned += [request] * (tasks.count - len(tasks.gpu_ids))
     for request in sorted(
         unassigned, key=lambda gpu_request: (-gpu_request.millis_per_gpu, -gpu_request.count)
     ):
@@ -526,46 +528,48 @@ class _Totals:
     known: dict[int, tuple[TaskKind, ResourceReservations]] = field(default_factory=dict)
 
     def replace(
-        self, node_id: NodeId, gone: Sequence[RunningTasks], come: Sequence[RunningTasks]
+        self, node_id: NodeId, removed: Sequence[RunningTasks], added: Sequence[RunningTasks]
     ) -> int:
-        """Replace shares of a node; return the number of tasks that came or went, by kind."""
+        """Replace running tasks of a node; return the net number of changed tasks, by kind."""
         change: dict[TaskKind, int] = {}
-        for sign, shares in ((-1, gone), (1, come)):
+        for sign, shares in ((-1, removed), (1, added)):
             self.count(node_id, shares, sign)
-            for share in shares:
-                kind = self._kind(share.reservations)
-                change[kind] = change.get(kind, 0) + share.count * sign
+            for tasks in shares:
+                kind = self._cached_task_kind(tasks.reservations)
+                change[kind] = change.get(kind, 0) + tasks.count * sign
         return sum(map(abs, change.values()))
 
     def count(self, node_id: NodeId, shares: Sequence[RunningTasks], sign: int) -> None:
         """Add (1) or subtract (-1) tasks of a node."""
-        for share in shares:
-            count = share.count * sign
+        for tasks in shares:
+            count = tasks.count * sign
             self.tasks += count
-            kind = self._kind(share.reservations)
+            kind = self._cached_task_kind(tasks.reservations)
             self.kinds[kind] = self.kinds.get(kind, 0) + count
             if not self.kinds[kind]:
                 del self.kinds[kind]
-            self._add(self.replicas, share.service, node_id, count)
-            if share.spec is None:
+            self._add_to_node_count(self.replicas, tasks.service, node_id, count)
+            if tasks.spec is None:
                 continue
-            self.services.pop(share.service, None)
-            self.repellers.pop(share.service, None)
-            if share.service in self.replicas:
-                self.services[share.service] = share.spec
-                if has_required_anti_affinity(share.spec):
-                    self.repellers[share.service] = share.spec
-            if share.spec.ports:
-                for use in host_ports(share.spec):
-                    self._add(self.ports, use, node_id, count)
+            self.services.pop(tasks.service, None)
+            self.repellers.pop(tasks.service, None)
+            if tasks.service in self.replicas:
+                self.services[tasks.service] = tasks.spec
+                if has_required_anti_affinity(tasks.spec):
+                    self.repellers[tasks.service] = tasks.spec
+            if tasks.spec.ports:
+                for use in host_ports(tasks.spec):
+                    self._add_to_node_count(self.ports, use, node_id, count)
 
-    def _kind(self, reservations: ResourceReservations) -> TaskKind:
+    def _cached_task_kind(self, reservations: ResourceReservations) -> TaskKind:
         cached = self.known.get(id(reservations))
         if cached is None:
             cached = self.known[id(reservations)] = (kind_of(reservations), reservations)
         return cached[0]
 
-    def _add(self, counts: dict[_Key, NodeCounts], key: _Key, node_id: NodeId, count: int) -> None:
+    def _add_to_node_count(
+        self, counts: dict[_Key, NodeCounts], key: _Key, node_id: NodeId, count: int
+    ) -> None:
         """Add to one count; zero counts are removed."""
         by_node = counts.get(key)
         if by_node is None or key not in self.owned:

@@ -20,7 +20,9 @@ CACHED_REQUESTS_MAX: Final = 4096
 CACHED_VIEWS_MAX: Final = 4096
 """Successive views that share one cache."""
 
-_DRIFT_DIVISOR: Final = 8  # a new mix is computed when one task in this many has changed
+_CHANGED_TASKS_RESET_DIVISOR: Final = (
+    8  # a new mix is computed when one task in this many has changed
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +66,11 @@ class ViewCache:
         the view already has a successor.
         """
         is_newest = position == len(self.changes)
-        if not is_newest or position >= CACHED_VIEWS_MAX or drift * _DRIFT_DIVISOR > tasks:
+        if (
+            not is_newest
+            or position >= CACHED_VIEWS_MAX
+            or drift * _CHANGED_TASKS_RESET_DIVISOR > tasks
+        ):
             return ViewCache(), 0
         self.changes.append(rows)
         return self, position + 1
@@ -94,8 +100,8 @@ class ViewCache:
         if len(self._columns) > CACHED_RANKINGS_MAX:
             self._columns.popitem(last=False)
 
-    def cache_request(self, key: Hashable, ask: object) -> None:
+    def cache_request(self, key: Hashable, request: object) -> None:
         """Cache a service's requests, evicting the oldest entry if the cache is full."""
-        self.asks[key] = ask
+        self.asks[key] = request
         if len(self.asks) > CACHED_REQUESTS_MAX:
             self.asks.popitem(last=False)

@@ -58,13 +58,13 @@ class AffinityEffect:
 
 
 def evaluate_affinities(
-    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest
+    placement_state: PlacementState, group: TaskGroup, request: TaskRequest
 ) -> AffinityEffect | None:
     """Return the effect of affinities on a group; None: there are none."""
-    if not ask.rules and not placement_state.repellers:
+    if not request.rules and not placement_state.repellers:
         return None
     evaluator = _AffinityEvaluator(placement_state, group)
-    for rule in ask.rules:
+    for rule in request.rules:
         evaluator.apply(rule)
     for service, spec in placement_state.repellers.items():
         if service != group.service:
@@ -100,7 +100,7 @@ class _AffinityEvaluator:
 
     def __init__(self, placement_state: PlacementState, group: TaskGroup) -> None:
         n_nodes = len(placement_state.view.nodes)
-        self._room = placement_state
+        self._placement_state = placement_state
         self._group = group
         self.allowed = np.ones(n_nodes, dtype=np.bool_)
         self.cost = np.zeros(n_nodes, dtype=np.int64)
@@ -112,71 +112,73 @@ class _AffinityEvaluator:
     def apply(self, rule: Affinity) -> None:
         """Apply one affinity of the group."""
         if rule.target is AffinityTarget.NODE_LABEL:
-            column = self._room.view.attributes.codes(NODE_LABELS + rule.key)
+            column = self._placement_state.view.attributes.codes(NODE_LABELS + rule.key)
             assert column is not None
             codes, numbers = column
-            self._add(rule, codes == numbers.get(rule.value, -1))
+            self._apply_match_mask(rule, codes == numbers.get(rule.value, -1))
             return
-        targets = set(self._targets(rule))
+        targets = set(self._target_services(rule))
         is_self = self._group.service in targets
         if rule.anti and is_self:
-            codes = topology_domains(self._room, rule.topology)
+            codes = topology_domains(self._placement_state, rule.topology)
             if rule.required:
                 self.caps.append(DomainLimit(codes, 1))
             else:
                 self.spreads.append(np.where(codes < 0, codes.max(initial=0) + 1, codes))
             targets.discard(self._group.service)
-        near = self._nodes_near(targets, rule.topology)
+        affinity = self._nodes_in_same_domain(targets, rule.topology)
         if (
             is_self
             and not rule.anti
-            and not any(self._room.replicas[service] for service in targets)
+            and not any(self._placement_state.replicas[service] for service in targets)
         ):
             self.needs_seed = True
             return
-        self._add(rule, near)
+        self._apply_match_mask(rule, affinity)
 
     def keep_away(self, service: ServiceKey, spec: ServiceSpec) -> None:
         """Apply the anti-affinities that another service requires against the group's."""
         for rule in spec.dray.affinities:
-            if rule.anti and rule.required and _targets_group(rule, service, self._group):
-                self.allowed &= ~self._nodes_near({service}, rule.topology)
+            if rule.anti and rule.required and _does_rule_target_group(rule, service, self._group):
+                self.allowed &= ~self._nodes_in_same_domain({service}, rule.topology)
 
-    def _targets(self, rule: Affinity) -> Iterable[ServiceKey]:
+    def _target_services(self, rule: Affinity) -> Iterable[ServiceKey]:
         """Return the services that an affinity is about."""
         if rule.target is AffinityTarget.SERVICE:
             return [named_service(rule.key, self._group.service.project)]
-        room = self._room
-        specs = {**room.view.services, **room.services, self._group.service: self._group.spec}
+        state = self._placement_state
+        specs = {**state.view.services, **state.services, self._group.service: self._group.spec}
         label = (rule.key, rule.value)
         return [service for service, spec in specs.items() if label in spec.labels]
 
-    def _nodes_near(self, services: Iterable[ServiceKey], topology: str) -> NDArray[np.bool_]:
+    def _nodes_in_same_domain(
+        self, services: Iterable[ServiceKey], topology: str
+    ) -> NDArray[np.bool_]:
         """Return the nodes in a domain with a task of these services: bool[n_nodes]."""
-        rows = [row for service in services for row in self._room.replicas[service]]
-        codes = topology_domains(self._room, topology)
+        rows = [row for service in services for row in self._placement_state.replicas[service]]
+        codes = topology_domains(self._placement_state, topology)
         present = np.zeros(int(codes.max(initial=-1)) + 2, dtype=np.bool_)  # the last is for -1
         present[codes[rows]] = True
         present[-1] = False
         return present[codes]
 
-    def _add(self, rule: Affinity, near: NDArray[np.bool_]) -> None:
+    def _apply_match_mask(self, rule: Affinity, affinity: NDArray[np.bool_]) -> None:
         if rule.required:
-            self.allowed &= ~near if rule.anti else near
+            self.allowed &= ~affinity if rule.anti else affinity
         else:
             self.has_cost = True
-            self.cost += np.where(near == rule.anti, rule.weight, 0)
+            self.cost += np.where(affinity == rule.anti, rule.weight, 0)
 
 
 def has_anti_affinity_to(group: TaskGroup, other: TaskGroup) -> bool:
     """Return whether a service must never share a node with another one."""
     return group.service != other.service and any(
-        rule.anti and rule.required and _targets_group(rule, group.service, other)
+        rule.anti and rule.required and _does_rule_target_group(rule, group.service, other)
         for rule in group.spec.dray.affinities
     )
 
 
-def _targets_group(rule: Affinity, of: ServiceKey, group: TaskGroup) -> bool:
+def _does_rule_target_group(rule: Affinity, of: ServiceKey, group: TaskGroup) -> bool:
     """Return whether an affinity of one service is about another one."""
     if rule.target is AffinityTarget.SERVICE:
         return named_service(rule.key, of.project) == group.service
@@ -190,20 +192,20 @@ def named_service(key: str, project: str) -> ServiceKey:
     return ServiceKey(other, name) if slash else ServiceKey(project, key)
 
 
-def port_capacity(placement_state: PlacementState, ask: TaskRequest) -> NDArray[np.int64]:
+def port_capacity(placement_state: PlacementState, request: TaskRequest) -> NDArray[np.int64]:
     """Return for how many more tasks each node has free ports: int64[n_nodes].
 
     A task takes one unknown port of a range, so all ports of a range that others use count as
     taken.
     """
     capacity = np.full(len(placement_state.view.nodes), np.iinfo(np.int64).max)
-    for use in ask.ports:
+    for use in request.ports:
         free_ports = np.full(len(capacity), use.last - use.first + 1, dtype=np.int64)
         for other in placement_state.ports.known():
-            if _overlap(use, other):
+            if _do_ports_overlap(use, other):
                 for row, count in placement_state.ports[other].items():
                     free_ports[row] -= count
-        ports_per_task = sum(_overlap(use, other) for other in ask.ports)
+        ports_per_task = sum(_do_ports_overlap(use, other) for other in request.ports)
         np.minimum(capacity, np.maximum(free_ports, 0) // ports_per_task, out=capacity)
     return capacity
 
@@ -211,11 +213,12 @@ def port_capacity(placement_state: PlacementState, ask: TaskRequest) -> NDArray[
 def ports_fit(uses: Sequence[PortUse]) -> bool:
     """Return whether one node has enough ports for all of these at once."""
     return all(
-        sum(_overlap(use, other) for other in uses) <= use.last - use.first + 1 for use in uses
+        sum(_do_ports_overlap(use, other) for other in uses) <= use.last - use.first + 1
+        for use in uses
     )
 
 
-def _overlap(use: PortUse, other: PortUse) -> bool:
+def _do_ports_overlap(use: PortUse, other: PortUse) -> bool:
     is_same_address = not use.host_ip or not other.host_ip or use.host_ip == other.host_ip
     is_near = use.first <= other.last and other.first <= use.last
     return use.protocol == other.protocol and is_same_address and is_near

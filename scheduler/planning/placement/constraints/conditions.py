@@ -17,8 +17,8 @@ from dray.scheduler.planning.placement.result import RefusalCount, RefusalReason
 
 __all__ = ["condition_masks", "first_reasons", "resource_reason"]
 
-_ORDER: Final = {reason: position for position, reason in enumerate(RefusalReason)}
-_RESOURCE_REASONS: Final = (
+_POSITION_BY_REASON: Final = {reason: position for position, reason in enumerate(RefusalReason)}
+_REASON_BY_RESOURCE_COLUMN: Final = (
     RefusalReason.CPU,
     RefusalReason.MEMORY,
     RefusalReason.DISK,
@@ -29,11 +29,11 @@ _RESOURCE_REASONS: Final = (
 
 def resource_reason(column: int) -> RefusalReason:
     """Return the reason that stands for a resource column."""
-    return _RESOURCE_REASONS[column] if column < len(RESOURCES) else RefusalReason.GENERIC
+    return _REASON_BY_RESOURCE_COLUMN[column] if column < len(RESOURCES) else RefusalReason.GENERIC
 
 
 def condition_masks(
-    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest
+    placement_state: PlacementState, group: TaskGroup, request: TaskRequest
 ) -> list[Mask]:
     """Return every condition that nodes must meet now to take one task of the group."""
     view = placement_state.view
@@ -45,24 +45,24 @@ def condition_masks(
         masks.append((RefusalReason.PINNED_ELSEWHERE, pinned))
     if group.among is not None:
         masks.append((RefusalReason.PINNED_ELSEWHERE, placement_state.rows_of(group.among)))
-    masks += placement_state.fixed(ask).masks
-    masks += _neighbor_masks(placement_state, group, ask)
+    masks += placement_state.fixed(request).masks
+    masks += _masks_from_other_tasks(placement_state, group, request)
     free = placement_state.board.free
     masks.append((RefusalReason.TASKS, free[:, TASKS_COLUMN] >= 1))
     masks += [
-        (resource_reason(column), free[:, column] >= ask.amounts[column])
-        for column in ask.columns
+        (resource_reason(column), free[:, column] >= request.amounts[column])
+        for column in request.columns
         if column != TASKS_COLUMN
     ]
-    if ask.gpu is not None:
-        devices = placement_state.board.usable_devices(ask, slice(None))
-        enough = devices_fit(devices, ask.gpu.count, ask.gpu.millis_per_gpu)
+    if request.gpu is not None:
+        devices = placement_state.board.usable_devices(request, slice(None))
+        enough = devices_fit(devices, request.gpu.count, request.gpu.millis_per_gpu)
         masks.append((RefusalReason.GPU, enough))
     return masks
 
 
-def _neighbor_masks(
-    placement_state: PlacementState, group: TaskGroup, ask: TaskRequest
+def _masks_from_other_tasks(
+    placement_state: PlacementState, group: TaskGroup, request: TaskRequest
 ) -> list[Mask]:
     """Return the conditions that depend on where other tasks are."""
     masks: list[Mask] = []
@@ -70,10 +70,10 @@ def _neighbor_masks(
     replicas = np.zeros(n_nodes, dtype=np.int64)
     for row, count in placement_state.replicas[group.service].items():
         replicas[row] = count
-    per_node_max = ask.spec.placement.replicas_per_node_max
+    per_node_max = request.spec.placement.replicas_per_node_max
     if per_node_max:
         masks.append((RefusalReason.REPLICAS_PER_NODE, replicas < per_node_max))
-    affinity = evaluate_affinities(placement_state, group, ask)
+    affinity = evaluate_affinities(placement_state, group, request)
     if affinity is not None:
         allowed = affinity.allowed.copy()
         for cap in affinity.caps:
@@ -81,8 +81,8 @@ def _neighbor_masks(
             have[0] = 0
             allowed &= have[cap.codes + 1] < cap.most
         masks.append((RefusalReason.AFFINITY, allowed))
-    if ask.ports:
-        masks.append((RefusalReason.PORT, port_capacity(placement_state, ask) >= 1))
+    if request.ports:
+        masks.append((RefusalReason.PORT, port_capacity(placement_state, request) >= 1))
     return masks
 
 
@@ -98,11 +98,15 @@ def first_reasons(masks: list[Mask], n_nodes: int) -> tuple[NDArray[np.int64], l
         most frequent first.
     """
     reasons = np.full(n_nodes, -1, dtype=np.int64)
-    for reason, mask in sorted(masks, key=lambda item: _ORDER[item[0]]):
-        reasons[(reasons < 0) & ~mask] = _ORDER[reason]
-    counts = np.bincount(reasons + 1, minlength=len(_ORDER) + 1)[1:].tolist()
+    for reason, mask in sorted(masks, key=lambda item: _POSITION_BY_REASON[item[0]]):
+        reasons[(reasons < 0) & ~mask] = _POSITION_BY_REASON[reason]
+    counts = np.bincount(reasons + 1, minlength=len(_POSITION_BY_REASON) + 1)[1:].tolist()
     ranked = sorted(
-        ((reason, counts[position]) for reason, position in _ORDER.items() if counts[position]),
-        key=lambda item: (-item[1], _ORDER[item[0]]),
+        (
+            (reason, counts[position])
+            for reason, position in _POSITION_BY_REASON.items()
+            if counts[position]
+        ),
+        key=lambda item: (-item[1], _POSITION_BY_REASON[item[0]]),
     )
     return reasons, [RefusalCount(reason, nodes) for reason, nodes in ranked]

@@ -48,7 +48,7 @@ __all__ = [
 AttributeReader: TypeAlias = Callable[[PlacementNode], str | None]
 
 _UNKNOWN_CAPACITY: Final = NodeCapacity(0, 0)
-_ATTRIBUTES: Final[dict[str, AttributeReader]] = {
+_ATTRIBUTE_READERS: Final[dict[str, AttributeReader]] = {
     "node.id": lambda node: node.node_id,
     "node.hostname": lambda node: node.name,
     "node.name": lambda node: node.name,
@@ -71,7 +71,7 @@ def attribute_reader(key: str) -> AttributeReader | None:
     if name.startswith(ENGINE_LABELS):
         label = name.removeprefix(ENGINE_LABELS)
         return lambda node: _label_value(node.engine_labels, label)
-    return _ATTRIBUTES.get(name)
+    return _ATTRIBUTE_READERS.get(name)
 
 
 def _label_value(labels: StringMap, label: str) -> str | None:
@@ -146,7 +146,7 @@ def ineligibility_reason(
             constraint for constraint in constraints if not _needs_engine_info(constraint)
         ]
     for constraint in constraints:
-        if not _holds(constraint, node):
+        if not _is_constraint_met(constraint, node):
             op = "==" if constraint.op is ConstraintOp.EQUAL else "!="
             return f"does not meet the constraint {constraint.key} {op} {constraint.value}"
     for platforms in wanted:
@@ -176,7 +176,7 @@ def may_be_eligible(spec: ServiceSpec, record: NodeRecord) -> bool:
         labels=record.labels,
         is_manager=record.is_manager,
     )
-    return all(_holds(constraint, node) for constraint in constraints) and tolerates(
+    return all(_is_constraint_met(constraint, node) for constraint in constraints) and tolerates(
         spec.dray.tolerations, record.taints
     )
 
@@ -185,7 +185,7 @@ def _needs_engine_info(constraint: PlacementConstraint) -> bool:
     return attribute_name(constraint.key).startswith((ENGINE_LABELS, "node.platform."))
 
 
-def _holds(constraint: PlacementConstraint, node: PlacementNode) -> bool:
+def _is_constraint_met(constraint: PlacementConstraint, node: PlacementNode) -> bool:
     """Return whether a constraint holds on a node; one on an unknown attribute never does."""
     read = attribute_reader(constraint.key)
     if read is None:
@@ -205,10 +205,10 @@ def fits_platform(platform: Platform, wanted: tuple[str, ...]) -> bool:
 
     Engines do not report their variant: then every variant fits.
     """
-    return any(_is_platform(platform, *text.lower().split("/")) for text in wanted)
+    return any(_matches_platform(platform, *text.lower().split("/")) for text in wanted)
 
 
-def _is_platform(
+def _matches_platform(
     platform: Platform, system: str, architecture: str = "", variant: str = "", *_: str
 ) -> bool:
     return (

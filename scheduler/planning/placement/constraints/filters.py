@@ -41,20 +41,20 @@ class AttributeMasks:
     all: NDArray[np.bool_]
 
 
-def attribute_masks(attributes: NodeAttributes, ask: TaskRequest) -> AttributeMasks:
+def attribute_masks(attributes: NodeAttributes, request: TaskRequest) -> AttributeMasks:
     """Return the conditions on labels, platforms and taints."""
-    result: AttributeMasks | None = attributes.masks.get(ask.fixed)
+    result: AttributeMasks | None = attributes.masks.get(request.fixed)
     if result is None:
-        masks = tuple(_masks(attributes, ask.spec, ask.refused))
+        masks = tuple(_compute_condition_masks(attributes, request.spec, request.refused))
         everywhere = np.ones(len(attributes.nodes), dtype=np.bool_)
         for _, mask in masks:
             everywhere &= mask
         result = AttributeMasks(masks, everywhere)
-        attributes.keep(ask.fixed, result)
+        attributes.keep(request.fixed, result)
     return result
 
 
-def _masks(
+def _compute_condition_masks(
     attributes: NodeAttributes, spec: ServiceSpec, refused: tuple[RefusalReason, ...]
 ) -> list[Mask]:
     masks = [
@@ -62,7 +62,7 @@ def _masks(
         for constraint in spec.placement.constraints
     ]
     masks += [
-        (RefusalReason.PLATFORM, attributes.mask(("platform", wanted), _platform_test(wanted)))
+        (RefusalReason.PLATFORM, attributes.mask(("platform", wanted), _platform_predicate(wanted)))
         for wanted in wanted_platforms(spec)
     ]
     if spec.task.container.placeholders:
@@ -96,5 +96,5 @@ def _constraint_mask(
     return holds[codes]
 
 
-def _platform_test(wanted: tuple[str, ...]) -> Callable[[PlacementNode], bool]:
+def _platform_predicate(wanted: tuple[str, ...]) -> Callable[[PlacementNode], bool]:
     return lambda node: fits_platform(node.platform, wanted)

@@ -59,10 +59,12 @@ class ColocationGroups:
 
     def __init__(self, context: PlanningContext, services: Sequence[ServiceKey]) -> None:
         """Start with the plan's services, sorted; each project must be complete."""
-        self._situation = context
+        self._context = context
         self._services = services
-        self._by_project: dict[str, dict[VolumeKey, ColocationGroup]] = {}
-        self._mounted: dict[tuple[ServiceKey, ServiceRevision, int], frozenset[NodeId] | None] = {}
+        self._groups_by_project: dict[str, dict[VolumeKey, ColocationGroup]] = {}
+        self._network_data_nodes_cache: dict[
+            tuple[ServiceKey, ServiceRevision, int], frozenset[NodeId] | None
+        ] = {}
 
     def named(self, actions: Iterable[Action]) -> Iterator[Action]:
         """Yield the actions, adding the co-location group and allowed nodes to new tasks."""
@@ -74,38 +76,38 @@ class ColocationGroups:
             if action.among is not None:
                 among = action.among if among is None else among & action.among
             is_unpinned = bool(action.pins) and action.pinned_to is None
-            household = self._group_of(action) if is_unpinned else None
-            if among is None and household is None:
+            group = self._group_of(action) if is_unpinned else None
+            if among is None and group is None:
                 yield action
             else:
-                yield replace(action, household=household, among=among)
+                yield replace(action, household=group, among=among)
 
     def _nodes_with_network_data(self, action: CreateTask | MoveTask) -> frozenset[NodeId] | None:
         """Return the nodes that have mounted the network data of a task; None: it has none."""
         service = action.slot.service_key
-        record = self._situation.snapshot.service_revision(service, action.service_revision)
+        record = self._context.snapshot.service_revision(service, action.service_revision)
         if record is None or record.spec.mode.kind in GLOBAL_KINDS:
             return None
         has_slot_data = record.spec.task.container.placeholders
         kind = (service, action.service_revision, action.slot.slot if has_slot_data else 0)
-        if kind not in self._mounted:
-            keys = volume_keys(self._situation, service, record.spec)
+        if kind not in self._network_data_nodes_cache:
+            keys = volume_keys(self._context, service, record.spec)
             if has_slot_data:
-                keys += volume_keys(self._situation, service, record.spec, action.slot.slot)
-            self._mounted[kind] = nodes_with_network_data(self._situation, keys)
-        return self._mounted[kind]
+                keys += volume_keys(self._context, service, record.spec, action.slot.slot)
+            self._network_data_nodes_cache[kind] = nodes_with_network_data(self._context, keys)
+        return self._network_data_nodes_cache[kind]
 
     def _group_of(self, action: CreateTask | MoveTask) -> ColocationGroup | None:
         project = action.slot.project
-        if project not in self._by_project:
+        if project not in self._groups_by_project:
             start = bisect_left(self._services, ServiceKey(project, ""))
             services = takewhile(lambda key: key.project == project, self._services[start:])
-            self._by_project[project] = _find_groups(self._situation, services)
-        known = self._by_project[project]
+            self._groups_by_project[project] = _find_groups(self._context, services)
+        known = self._groups_by_project[project]
         group = next((known[volume] for volume in action.pins if volume in known), None)
-        if group is None or group.home is None or not is_lost(self._situation, group.home):
+        if group is None or group.home is None or not is_lost(self._context, group.home):
             return group
-        spec = self._situation.snapshot.services[action.slot.service_key].spec
+        spec = self._context.snapshot.services[action.slot.service_key].spec
         return None if spec.dray.volume_loss is VolumeLoss.ACCEPT else group
 
 
@@ -123,13 +125,13 @@ def _find_groups(
                     continue
                 pins = [*local_pins(context, volumes), *external_pins(context, key, spec)]
                 released = released_pins(context, key, pins)
-                homes = _data_nodes(context, pins, released, items)
+                homes = _nodes_holding_data(context, pins, released, items)
                 if len(homes) <= 1:  # with data on several nodes it cannot run anyway
                     among = nodes_with_network_data(context, mounted)
                     if released:
                         empty = nodes_without_copy(context, released)
                         among = empty if among is None else among & empty
-                    _merge(
+                    _merge_volume_groups(
                         parts,
                         volumes,
                         _VolumeGroup(set(volumes), Counter({key: count}), homes, among),
@@ -141,8 +143,8 @@ def _find_groups(
         first = min(part.volumes)
         tasks = tuple((key, specs[key], part.tasks[key]) for key in sorted(+part.tasks))
         home = next(iter(part.homes), None)
-        household = ColocationGroup(f"{first.project}/{first.volume}", tasks, home, part.among)
-        groups.update(dict.fromkeys(part.volumes, household))
+        group = ColocationGroup(f"{first.project}/{first.volume}", tasks, home, part.among)
+        groups.update(dict.fromkeys(part.volumes, group))
     return groups
 
 
@@ -173,7 +175,7 @@ def _required_volumes(
         yield volumes, 1, held.get(slot, [])
 
 
-def _data_nodes(
+def _nodes_holding_data(
     context: PlanningContext,
     pins: Sequence[VolumePin],
     released: Sequence[VolumePin],
@@ -186,7 +188,7 @@ def _data_nodes(
     return nodes if first is None else {first}
 
 
-def _merge(
+def _merge_volume_groups(
     parts: dict[VolumeKey, _VolumeGroup], volumes: Sequence[VolumeKey], new: _VolumeGroup
 ) -> None:
     """Add tasks that mount these volumes, merging the groups that the volumes belong to."""

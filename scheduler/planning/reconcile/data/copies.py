@@ -55,7 +55,7 @@ def next_pin(
     copies = (
         old.stale_copies if old.is_removed else (*old.stale_copies, current_copy(snapshot, old))
     )
-    stale = [copy for copy in copies if not _is_on(snapshot, copy, node_id)]
+    stale = [copy for copy in copies if not _is_copy_on_node(snapshot, copy, node_id)]
     return replace(pin, generation=old.generation + 1, stale_copies=tuple(stale[-COPIES_MAX:]))
 
 
@@ -68,10 +68,12 @@ def current_copy(snapshot: Snapshot, pin: VolumePin) -> VolumeCopy:
 
 def stale_copy_on(snapshot: Snapshot, pin: VolumePin, node_id: NodeId) -> VolumeCopy | None:
     """Return the recorded stale copy on a node, or None."""
-    return next((copy for copy in pin.stale_copies if _is_on(snapshot, copy, node_id)), None)
+    return next(
+        (copy for copy in pin.stale_copies if _is_copy_on_node(snapshot, copy, node_id)), None
+    )
 
 
-def _is_on(snapshot: Snapshot, copy: VolumeCopy, node_id: NodeId) -> bool:
+def _is_copy_on_node(snapshot: Snapshot, copy: VolumeCopy, node_id: NodeId) -> bool:
     """Return whether a copy is on a node, or on a removed one that had the same name."""
     if copy.node_id == node_id:
         return True
@@ -103,11 +105,11 @@ def nodes_with_stale_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin) -> l
     return [
         node_id
         for node_id in snapshot.nodes
-        if node_id != pin.node_id and _has_copy(snapshot, nodes, pin, node_id)
+        if node_id != pin.node_id and _may_have_copy(snapshot, nodes, pin, node_id)
     ]
 
 
-def _has_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId) -> bool:
+def _may_have_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId) -> bool:
     node = nodes.get(node_id)
     if node is not None and pin.volume in node.volumes:
         return True
@@ -115,7 +117,8 @@ def _has_copy(snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId)
         pin.stale_copies if pin.is_removed else (*pin.stale_copies, current_copy(snapshot, pin))
     )
     return any(
-        _is_on(snapshot, copy, node_id) and not is_copy_gone(snapshot, nodes, pin.volume, copy)
+        _is_copy_on_node(snapshot, copy, node_id)
+        and not is_copy_gone(snapshot, nodes, pin.volume, copy)
         for copy in copies
     )
 
@@ -124,14 +127,16 @@ def may_start_empty(snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: N
     """Return whether a node is known to have no copy. Nodes report volumes, but not paths."""
     node = nodes.get(node_id)
     is_known = pin.volume.startswith("/") or (node is not None and node.has_all_volumes)
-    return is_known and not _has_copy(snapshot, nodes, pin, node_id)
+    return is_known and not _may_have_copy(snapshot, nodes, pin, node_id)
 
 
 def without_copy(
     snapshot: Snapshot, nodes: Nodes, pin: VolumePin, node_id: NodeId
 ) -> VolumePin | None:
     """Return a pin after a user has removed a node's copy; None: no copy is left to remember."""
-    stale = tuple(copy for copy in pin.stale_copies if not _is_on(snapshot, copy, node_id))
+    stale = tuple(
+        copy for copy in pin.stale_copies if not _is_copy_on_node(snapshot, copy, node_id)
+    )
     if node_id == pin.node_id:
         pin = replace(pin, is_made=False, is_given_up=False, is_removed=True)
     pin = replace(pin, stale_copies=stale)

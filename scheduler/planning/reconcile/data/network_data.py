@@ -18,7 +18,7 @@ class NetworkFileSystems:
         """Keep the reports; they are indexed at the first lookup."""
         self._observed = observed
         self._nodes_by_mounts: dict[tuple[NetworkMount, ...], list[NodeId]] | None = None
-        self._nodes: dict[str, Mapping[str, frozenset[NodeId]]] = {}
+        self._exports_by_path: dict[str, Mapping[str, frozenset[NodeId]]] = {}
 
     def place(self, node_id: NodeId, path: str) -> str | None:
         """Return the export at a node's path; empty if the path is local, None if unknown."""
@@ -34,14 +34,14 @@ class NetworkFileSystems:
             for node_id, node in self._observed.nodes.items():
                 if node.info is not None and node.info.capacity.mounts:
                     self._nodes_by_mounts.setdefault(node.info.capacity.mounts, []).append(node_id)
-        by_export = self._nodes.get(path)
+        by_export = self._exports_by_path.get(path)
         if by_export is None:
             by_place: dict[str, set[NodeId]] = {}
             for mounts, node_ids in self._nodes_by_mounts.items():
                 if export := export_at(mounts, path):
                     by_place.setdefault(export, set()).update(node_ids)
             by_export = {place: frozenset(node_ids) for place, node_ids in by_place.items()}
-            self._nodes[path] = by_export
+            self._exports_by_path[path] = by_export
         return by_export
 
 

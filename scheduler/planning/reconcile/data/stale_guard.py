@@ -35,21 +35,21 @@ class StaleCopyGuard:
 
     def __init__(self, context: PlanningContext) -> None:
         """Find the projects that need them: nearly always none."""
-        self._situation = context
-        self._projects = {
+        self._context = context
+        self._projects_to_check = {
             pin.project
             for pin in context.snapshot.volume_pins.values()
             if pin.stale_copies or pin.is_removed or is_lost(context, pin.node_id)
         }
-        self._pins: dict[tuple[ServiceKey, ServiceRevision, int], list[VolumePin]] = {}
+        self._pins_cache: dict[tuple[ServiceKey, ServiceRevision, int], list[VolumePin]] = {}
 
     def correct(self, key: ServiceKey, plan: ServicePlan) -> None:
         """Stop tasks on stale copies, and keep new tasks away from them."""
-        if key.project not in self._projects:
+        if key.project not in self._projects_to_check:
             return
-        context = self._situation
+        context = self._context
         held = context.held.get(key, {}).values()
-        stale = [item for items in held for item in items if self._is_stale(item)]
+        stale = [item for items in held for item in items if self._is_task_on_stale_copy(item)]
         ending = {action.task_id for action in plan.ends}
         is_singleton = context.snapshot.services[key].spec.dray.singleton
         others = [item for item in stale if item.task.task_id not in ending]
@@ -64,22 +64,24 @@ class StaleCopyGuard:
         )
         plan.begins = [action for action in begins if action is not None]
 
-    def _is_stale(self, item: AssignedTask) -> bool:
+    def _is_task_on_stale_copy(self, item: AssignedTask) -> bool:
         """Return whether a task has a stale copy, or waits for one that a user has given up."""
-        context, slot = self._situation, item.task.slot
+        context, slot = self._context, item.task.slot
         is_waiting = is_lost(context, item.node_id) and not context.is_given_up(item)
         return any(
             pin.is_given_up and is_waiting
             if pin.node_id == item.node_id
             else stale_copy_on(context.snapshot, pin, item.node_id) is not None
-            for pin in self._pins_of(slot.service_key, item.task.service_revision, slot.slot)
+            for pin in self._volume_pins_of_slot(
+                slot.service_key, item.task.service_revision, slot.slot
+            )
         )
 
     def _restrict_to_data_nodes(self, action: Action) -> Action | None:
         """Return a new task with the nodes that its data allows; None: there are none."""
         assert isinstance(action, CreateTask | MoveTask), action
-        context, key, slot = self._situation, action.slot.service_key, action.slot.slot
-        pins = self._pins_of(key, action.service_revision, slot)
+        context, key, slot = self._context, action.slot.service_key, action.slot.slot
+        pins = self._volume_pins_of_slot(key, action.service_revision, slot)
         released = released_pins(context, key, pins, slot)
         homes: set[NodeId | None] = {pin.node_id for pin in pins if pin not in released}
         homes = (homes | {action.pinned_to}) - {None}
@@ -92,13 +94,15 @@ class StaleCopyGuard:
         among = empty if home is None else None
         return replace(action, pinned_to=home, pins=(*new, *renewed), among=among)
 
-    def _pins_of(self, key: ServiceKey, revision: ServiceRevision, slot: int) -> list[VolumePin]:
+    def _volume_pins_of_slot(
+        self, key: ServiceKey, revision: ServiceRevision, slot: int
+    ) -> list[VolumePin]:
         """Return the pins of the data that a slot's task of a revision mounts."""
-        record = self._situation.snapshot.service_revision(key, revision)
+        record = self._context.snapshot.service_revision(key, revision)
         if record is None or record.spec.mode.kind in GLOBAL_KINDS:
             return []
         kind = (key, revision, slot if may_have_per_slot_data(record.spec) else 0)
-        if kind not in self._pins:
-            keys = task_volume_keys(self._situation, key, record.spec, slot)
-            self._pins[kind] = local_pins(self._situation, keys)
-        return self._pins[kind]
+        if kind not in self._pins_cache:
+            keys = task_volume_keys(self._context, key, record.spec, slot)
+            self._pins_cache[kind] = local_pins(self._context, keys)
+        return self._pins_cache[kind]

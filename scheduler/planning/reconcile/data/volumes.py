@@ -83,19 +83,21 @@ __all__ = [
 ]
 
 LOSS_GRACE_S: Final = 30.0  # after the failover delay, so that a short outage loses no data
-_SHARED_TYPES: Final = frozenset({"nfs", "nfs4", "cifs"})  # `type` of the local driver's options
+_NETWORK_FS_TYPES: Final = frozenset(
+    {"nfs", "nfs4", "cifs"}
+)  # `type` of the local driver's options
 
 
 @dataclass(frozen=True, slots=True)
 class Pinning:
-    """The effect of a service's data on its nodes.
+    """The node that a service's data ties it to, and the resulting pin changes.
 
     Attributes:
         node_id: The only possible node; None: any, so far.
         pins: Volumes to pin to the node of the next task: new ones, and released ones.
         is_open: The data has no node yet: one task goes first.
-        is_torn: It cannot run: its volumes are on different nodes, or only stale copies are left.
-        is_shared: Some of its data is on a network file system: two tasks would write the same.
+        is_unsatisfiable: Its volumes are on different nodes, or only stale copies are left.
+        is_shared: Some data is on a network file system, where two tasks would both write to it.
         verdicts: Changes of volume pins.
         notes: Remarks for users.
     """
@@ -128,7 +130,7 @@ def volume_keys(
         if mount.kind is MountKind.BIND:
             if is_everywhere(mount.source):
                 continue
-            is_own = _must_spread(spec) and not context.network.nodes(mount.source)
+            is_own = _must_spread_over_nodes(spec) and not context.network.nodes(mount.source)
             (slot_paths if is_own else names).append(mount.source)
         elif mount.kind is MountKind.VOLUME and mount.source:
             volume = volumes.get(mount.source)
@@ -160,10 +162,10 @@ def task_volume_keys(
 
 def may_have_per_slot_data(spec: ServiceSpec) -> bool:
     """Return whether the slots of a service may have different data."""
-    return spec.task.container.placeholders or _must_spread(spec)
+    return spec.task.container.placeholders or _must_spread_over_nodes(spec)
 
 
-def _must_spread(spec: ServiceSpec) -> bool:
+def _must_spread_over_nodes(spec: ServiceSpec) -> bool:
     """Return whether not all replicas may be on one node."""
     return 0 < spec.placement.replicas_per_node_max < spec.mode.replicas
 
@@ -221,30 +223,19 @@ def pinning_of(
 ) -> Pinning:
     """Return where a service, or one slot of it, must run because of its data.
 
-    Args:
-        context: What the plan is made from.
-        service: The service.
-        spec: What was asked for.
-        items: All tasks that it has.
-        slot: Only for data that this slot alone has; 0: for data that all its tasks share.
+    `items` are its tasks. With `slot`, only that slot's own data counts; otherwise shared data.
     """
     keys = volume_keys(context, service, spec, slot)
     foreign = [] if slot else external_pins(context, service, spec)
     if not keys and not foreign:
         return Pinning()
     stored = context.snapshot.volume_pins
-    before = [stored[key] for key in keys if key in stored]
-    known = [_with_reported_export(context, pin) for pin in before]
-    moved = tuple(
-        VerdictPut(now, "it is on a network file system")
-        for pin, now in zip(before, known, strict=True)
-        if pin != now
-    )
+    known, moved = _refresh_exports(context, [stored[key] for key in keys if key in stored])
     local = [pin for pin in known if not pin.export]
     verdicts = (*_pin_updates(context, local), *moved)
     released = released_pins(context, service, [*local, *foreign], slot)
     kept = [pin for pin in (*local, *foreign) if pin not in released]
-    notes = tuple(dict.fromkeys(_waiting_notes(context, service, kept)))
+    notes = tuple(dict.fromkeys(_unavailable_volume_notes(context, service, kept)))
     nodes = sorted({pin.node_id for pin in kept})
     if len(nodes) > 1:
         notes = (_split_data_note(context, service, kept), *notes)
@@ -256,8 +247,8 @@ def pinning_of(
     if released:
         empty = nodes_without_copy(context, released)
         node_id = node_id if nodes or node_id in empty else None
-        if node_id not in empty and (nodes or not _is_any_eligible(context, spec, empty)):
-            notes += tuple(_no_empty_node_note(context, service, pin) for pin in released)
+        if node_id not in empty and (nodes or not _is_any_node_eligible(context, spec, empty)):
+            notes += tuple(_cannot_start_empty_note(context, service, pin) for pin in released)
             return Pinning(
                 node_id, open_keys, is_unsatisfiable=True, verdicts=verdicts, notes=notes
             )
@@ -274,6 +265,18 @@ def pinning_of(
     if not nodes and len(fresh) == len(open_keys) and all(pin.export for pin in fresh):
         return Pinning(is_shared=True, verdicts=verdicts)
     return Pinning(node_id, open_keys, is_shared=is_shared, verdicts=verdicts, notes=notes)
+
+
+def _refresh_exports(
+    context: PlanningContext, pins: Sequence[VolumePin]
+) -> tuple[list[VolumePin], list[VerdictChange]]:
+    """Return the pins with the exports that nodes report, and the writes for those that changed."""
+    refreshed = [_with_reported_export(context, pin) for pin in pins]
+    return refreshed, [
+        VerdictPut(new, "it is on a network file system")
+        for old, new in zip(pins, refreshed, strict=True)
+        if old != new
+    ]
 
 
 def local_pins(context: PlanningContext, keys: Iterable[VolumeKey]) -> list[VolumePin]:
@@ -294,16 +297,18 @@ def released_pins(
     lost = [pin for pin in pins if pin not in removed and is_lost(context, pin.node_id)]
     is_released = all(
         pin.project == service.project
-        and (pin.is_given_up or _is_loss_accepted(context, service, pin, slot))
+        and (pin.is_given_up or _may_abandon_lost_volume(context, service, pin, slot))
         for pin in lost
     )
     return [*removed, *lost] if is_released else removed
 
 
-def _is_loss_accepted(
+def _may_abandon_lost_volume(
     context: PlanningContext, service: ServiceKey, pin: VolumePin, slot: int
 ) -> bool:
-    if not _accepts_loss(context, service) or _service_refusing_loss(context, service, pin, slot):
+    if not _accepts_volume_loss(context, service) or _service_refusing_volume_loss(
+        context, service, pin, slot
+    ):
         return False
     failover_unix_s = context.failover_at(pin.node_id, service)
     is_removed = not context.is_registered(pin.node_id)
@@ -312,13 +317,13 @@ def _is_loss_accepted(
     )
 
 
-def _accepts_loss(context: PlanningContext, service: ServiceKey) -> bool:
+def _accepts_volume_loss(context: PlanningContext, service: ServiceKey) -> bool:
     """Return whether the newest revision accepts; that of a rollback may be outdated."""
     record = context.snapshot.services.get(service)
     return record is not None and record.spec.dray.volume_loss is VolumeLoss.ACCEPT
 
 
-def _service_refusing_loss(
+def _service_refusing_volume_loss(
     context: PlanningContext, service: ServiceKey, pin: VolumePin, slot: int
 ) -> ServiceKey | None:
     """Return a service that does not accept the loss of a volume, or of one that goes with it."""
@@ -330,7 +335,7 @@ def _service_refusing_loss(
     volumes = {VolumeKey(pin.project, pin.volume)}
     while sharing := sorted(key for key, keys in mounted.items() if keys & volumes):
         for key in sharing:
-            if not _accepts_loss(context, key):
+            if not _accepts_volume_loss(context, key):
                 return key
             others = local_pins(context, mounted.pop(key))
             volumes |= {VolumeKey(other.project, other.volume) for other in others}
@@ -355,7 +360,7 @@ def nodes_without_copy(context: PlanningContext, pins: Collection[VolumePin]) ->
     )
 
 
-def _is_any_eligible(
+def _is_any_node_eligible(
     context: PlanningContext, spec: ServiceSpec, node_ids: Iterable[NodeId]
 ) -> bool:
     """Return whether one of these nodes takes new tasks and meets a service's conditions."""
@@ -389,7 +394,7 @@ def nodes_with_network_data(
 
 def is_on_network(context: PlanningContext, key: VolumeKey) -> bool:
     """Return whether data is on a network file system, so that it pins nothing to one node."""
-    if not _is_path(key):
+    if not _is_bind_mount(key):
         return False
     pin = context.snapshot.volume_pins.get(key)
     if pin is None:
@@ -397,14 +402,14 @@ def is_on_network(context: PlanningContext, key: VolumeKey) -> bool:
     return bool(_with_reported_export(context, pin).export)
 
 
-def _is_path(key: VolumeKey) -> bool:
+def _is_bind_mount(key: VolumeKey) -> bool:
     """Return whether it is a bind mount, not a named volume."""
     return key.volume.startswith("/")
 
 
 def _is_mount_known(context: PlanningContext, node_id: NodeId, key: VolumeKey) -> bool:
     """Return whether the node has reported whether this path is local or a network mount."""
-    return not _is_path(key) or context.network.place(node_id, key.volume) is not None
+    return not _is_bind_mount(key) or context.network.place(node_id, key.volume) is not None
 
 
 def _with_reported_export(context: PlanningContext, pin: VolumePin) -> VolumePin:
@@ -459,7 +464,7 @@ def external_pins(
 
 def is_local(volume: VolumeSpec) -> bool:
     """Return whether a volume's data is on one node; external volumes do not count."""
-    is_shared = dict(volume.driver_opts).get("type", "") in _SHARED_TYPES
+    is_shared = dict(volume.driver_opts).get("type", "") in _NETWORK_FS_TYPES
     return not volume.external and volume.driver in ("", "local") and not is_shared
 
 
@@ -496,7 +501,7 @@ def _split_data_note(context: PlanningContext, service: ServiceKey, pins: list[V
     return Note(f"{service.project}/{service.service}", message)
 
 
-def _waiting_notes(
+def _unavailable_volume_notes(
     context: PlanningContext, service: ServiceKey, pins: list[VolumePin]
 ) -> Iterator[Note]:
     """Yield the notes of a service whose data is out of reach."""
@@ -505,8 +510,8 @@ def _waiting_notes(
         if is_lost(context, pin.node_id) and not pin.is_given_up:
             label = volume_label(context.snapshot, pin)
             message = f"{service.service} needs volume {label}, {_describe_location(context, pin)}"
-            if _accepts_loss(context, service):
-                other = _service_refusing_loss(context, service, pin, 0)
+            if _accepts_volume_loss(context, service):
+                other = _service_refusing_volume_loss(context, service, pin, 0)
                 message += (
                     f"; {other.service} shares its volumes and does not accept their loss"
                     if other
@@ -527,7 +532,7 @@ def _describe_location(context: PlanningContext, pin: VolumePin) -> str:
     return f"which is on {node_label(context.snapshot, pin)} ({state})"
 
 
-def _no_empty_node_note(context: PlanningContext, service: ServiceKey, pin: VolumePin) -> Note:
+def _cannot_start_empty_note(context: PlanningContext, service: ServiceKey, pin: VolumePin) -> Note:
     """Return the note of a service that may start empty, but has no node for it."""
     snapshot = context.snapshot
     label = volume_label(snapshot, pin)

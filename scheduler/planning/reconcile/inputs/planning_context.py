@@ -61,7 +61,7 @@ class PlanningContext:
             tuple[ServiceKey, ServiceRevision, ServiceRevision], bool
         ] = {}
         self.leaving = leaving_tasks(snapshot.moves, self.held, self.has_ended)
-        self._runs: dict[ServiceKey, list[ServiceRecord]] | None = None
+        self._runs_by_job: dict[ServiceKey, list[ServiceRecord]] | None = None
 
     def wake_at(self, at_unix_s: float) -> None:
         """Request the next plan of the project at that time at the latest."""
@@ -201,12 +201,14 @@ class PlanningContext:
 
     def runs_of(self, job: ServiceKey) -> list[ServiceRecord]:
         """Return the unfinished runs of a job."""
-        if self._runs is None:  # built lazily, so only clusters with such jobs pay for it
-            self._runs = {}
+        if self._runs_by_job is None:  # built lazily, so only clusters with such jobs pay for it
+            self._runs_by_job = {}
             for key, record in self.snapshot.services.items():
                 if (run := record.spec.dray.run) is not None:
-                    self._runs.setdefault(ServiceKey(key.project, run.job), []).append(record)
-        return self._runs.get(job, [])
+                    self._runs_by_job.setdefault(ServiceKey(key.project, run.job), []).append(
+                        record
+                    )
+        return self._runs_by_job.get(job, [])
 
     def are_revisions_equivalent(
         self, service: ServiceKey, one: ServiceRevision, other: ServiceRevision

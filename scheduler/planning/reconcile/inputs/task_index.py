@@ -17,7 +17,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["AssignedTask", "TaskIndex"]
 
-_ID_SHARDS: Final = 1_024  # of the id map: a change copies 2,000 of 2,000,000 entries
+_TASK_ID_SHARD_COUNT: Final = 1_024  # of the id map: a change copies 2,000 of 2,000,000 entries
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +36,9 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
 
     def __init__(self, snapshot: Snapshot | None = None) -> None:
         """Start empty, or with what a snapshot holds."""
-        self._services: dict[ServiceKey, dict[int, list[AssignedTask]]] = {}
-        self._slots: list[dict[TaskId, SlotKey]] = [{}] * _ID_SHARDS
-        self._seen: dict[NodeId, Assignment] = {}
+        self._tasks_by_service: dict[ServiceKey, dict[int, list[AssignedTask]]] = {}
+        self._slot_by_task_id_shards: list[dict[TaskId, SlotKey]] = [{}] * _TASK_ID_SHARD_COUNT
+        self._indexed_assignments: dict[NodeId, Assignment] = {}
         # Entries that no copy shares, and that may be changed in place. Task lists never are.
         self._unshared_services: dict[ServiceKey, dict[int, list[AssignedTask]]] = {}
         self._unshared_shards: set[int] = set()
@@ -46,28 +46,28 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
             self.update(snapshot)
 
     def __getitem__(self, key: ServiceKey) -> Mapping[int, list[AssignedTask]]:
-        return self._services[key]
+        return self._tasks_by_service[key]
 
     def __iter__(self) -> Iterator[ServiceKey]:
-        return iter(self._services)
+        return iter(self._tasks_by_service)
 
     def __len__(self) -> int:
-        return len(self._services)
+        return len(self._tasks_by_service)
 
     @property
     def task_count(self) -> int:
         """Number of tasks."""
-        return sum(map(len, self._slots))
+        return sum(map(len, self._slot_by_task_id_shards))
 
     def of_service(self, key: ServiceKey) -> list[AssignedTask]:
         """Return the tasks of a service by slot; none if there is no such service."""
-        slots = self._services.get(key, {})
+        slots = self._tasks_by_service.get(key, {})
         return [item for number in sorted(slots) for item in slots[number]]
 
     def task(self, task_id: TaskId) -> AssignedTask | None:
         """Return a task by its id; None: no node is assigned it."""
         slot = self.slot_of(task_id)
-        items = [] if slot is None else self._services[slot.service_key][slot.slot]
+        items = [] if slot is None else self._tasks_by_service[slot.service_key][slot.slot]
         return next((item for item in items if item.task.task_id == task_id), None)
 
     def service_of(self, task_id: TaskId) -> ServiceKey | None:
@@ -77,26 +77,26 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
 
     def slot_of(self, task_id: TaskId) -> SlotKey | None:
         """Return the slot of a task; None: no node is assigned it."""
-        return self._slots[hash(task_id) % _ID_SHARDS].get(task_id)
+        return self._slot_by_task_id_shards[hash(task_id) % _TASK_ID_SHARD_COUNT].get(task_id)
 
     def services_on(self, node_id: NodeId) -> set[ServiceKey]:
         """Return the services that have a task on a node."""
-        assignment = self._seen.get(node_id)
+        assignment = self._indexed_assignments.get(node_id)
         tasks = () if assignment is None else assignment.tasks
         return {task.slot.service_key for task in tasks}
 
     def copy(self) -> TaskIndex:
         """Return an independent copy-on-write copy."""
         copied = TaskIndex()
-        copied._services = dict(self._services)
-        copied._slots = list(self._slots)
-        copied._seen = dict(self._seen)
+        copied._tasks_by_service = dict(self._tasks_by_service)
+        copied._slot_by_task_id_shards = list(self._slot_by_task_id_shards)
+        copied._indexed_assignments = dict(self._indexed_assignments)
         self._unshared_services, self._unshared_shards = {}, set()
         return copied
 
     def behind(self, snapshot: Snapshot) -> list[NodeId]:
         """Return the nodes whose indexed assignments differ from a snapshot's."""
-        seen = self._seen
+        seen = self._indexed_assignments
         gone = sorted(seen.keys() - snapshot.assignments.keys())
         changed = [
             node_id
@@ -116,13 +116,16 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
         """
         touched: set[ServiceKey] = set()
         for node_id in self.behind(snapshot) if node_ids is None else node_ids:
-            before, after = self._seen.pop(node_id, None), snapshot.assignments.get(node_id)
+            before, after = (
+                self._indexed_assignments.pop(node_id, None),
+                snapshot.assignments.get(node_id),
+            )
             if after is not None:
-                self._seen[node_id] = after
-            self._replace(node_id, before, after, touched)
+                self._indexed_assignments[node_id] = after
+            self._replace_node_tasks(node_id, before, after, touched)
         return touched
 
-    def _replace(
+    def _replace_node_tasks(
         self,
         node_id: NodeId,
         before: Assignment | None,
@@ -135,17 +138,17 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
             known = old.pop(task.task_id, None)
             if known is not task and known != task:  # snapshots share nearly all of them
                 if known is not None:
-                    self._remove(node_id, known)
+                    self._remove_task(node_id, known)
                 key = task.slot.service_key
-                self._add(key, AssignedTask(node_id, task))
+                self._add_task(key, AssignedTask(node_id, task))
                 touched.add(key)
         for task in old.values():
-            self._remove(node_id, task)
+            self._remove_task(node_id, task)
             touched.add(task.slot.service_key)
 
-    def _add(self, key: ServiceKey, item: AssignedTask) -> None:
+    def _add_task(self, key: ServiceKey, item: AssignedTask) -> None:
         slot = item.task.slot
-        slots = self._slots_of(key)
+        slots = self._writable_slots_of(key)
         others = slots.get(slot.slot)
         if others is None:
             slots[slot.slot] = [item]
@@ -153,11 +156,11 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
             items = sorted([*others, item], key=lambda entry: entry.node_id)
             items.sort(key=lambda entry: (entry.task.epoch, entry.task.task_id), reverse=True)
             slots[slot.slot] = items
-        self._ids_with(item.task.task_id)[item.task.task_id] = slot
+        self._writable_shard_for(item.task.task_id)[item.task.task_id] = slot
 
-    def _remove(self, node_id: NodeId, task: TaskAssignment) -> None:
+    def _remove_task(self, node_id: NodeId, task: TaskAssignment) -> None:
         key = task.slot.service_key
-        slots = self._slots_of(key)
+        slots = self._writable_slots_of(key)
         remaining = [
             entry
             for entry in slots[task.slot.slot]
@@ -168,23 +171,23 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
         else:
             del slots[task.slot.slot]
             if not slots:
-                del self._services[key]
+                del self._tasks_by_service[key]
                 self._unshared_services.pop(key, None)
         if not any(entry.task.task_id == task.task_id for entry in remaining):
-            self._ids_with(task.task_id).pop(task.task_id, None)
+            self._writable_shard_for(task.task_id).pop(task.task_id, None)
 
-    def _slots_of(self, key: ServiceKey) -> dict[int, list[AssignedTask]]:
+    def _writable_slots_of(self, key: ServiceKey) -> dict[int, list[AssignedTask]]:
         """Return the slots of a service, to be written."""
         slots = self._unshared_services.get(key)
         if slots is None:
-            slots = dict(self._services.get(key, ()))
-            self._unshared_services[key] = self._services[key] = slots
+            slots = dict(self._tasks_by_service.get(key, ()))
+            self._unshared_services[key] = self._tasks_by_service[key] = slots
         return slots
 
-    def _ids_with(self, task_id: TaskId) -> dict[TaskId, SlotKey]:
+    def _writable_shard_for(self, task_id: TaskId) -> dict[TaskId, SlotKey]:
         """Return the part of the map of ids that a task belongs to, to be written."""
-        number = hash(task_id) % _ID_SHARDS
+        number = hash(task_id) % _TASK_ID_SHARD_COUNT
         if number not in self._unshared_shards:
             self._unshared_shards.add(number)
-            self._slots[number] = self._slots[number].copy()
-        return self._slots[number]
+            self._slot_by_task_id_shards[number] = self._slot_by_task_id_shards[number].copy()
+        return self._slot_by_task_id_shards[number]

@@ -39,11 +39,16 @@ def traffic_of(context: PlanningContext, record: ServiceRecord) -> Traffic | Non
     )
     waits = _outdated_node_message(context)
     return Traffic(
-        old, new, bool(record.spec.dray.ingress), step, waits, _evidence(context, record)
+        old,
+        new,
+        bool(record.spec.dray.ingress),
+        step,
+        waits,
+        _collect_canary_task_health(context, record),
     )
 
 
-def _evidence(context: PlanningContext, record: ServiceRecord) -> TaskEvidence:
+def _collect_canary_task_health(context: PlanningContext, record: ServiceRecord) -> TaskEvidence:
     """Return what nodes report of the new tasks that serve, compared with the old ones."""
     key = ServiceKey(record.project, record.spec.name)
     rollout = context.snapshot.rollouts.get(key)
@@ -69,12 +74,12 @@ def _evidence(context: PlanningContext, record: ServiceRecord) -> TaskEvidence:
             key, revision, rollout.from_revision
         ):
             old_ports.update(usage.listening_ports)
-    needed = _needed_ports(record.spec, old_ports)
+    needed = _ports_used_by_clients(record.spec, old_ports)
     closed = min((port for ports in new_ports for port in needed - ports), default=0)
     return TaskEvidence(closed, is_unmeasured and bool(needed), is_healthy, has_replied)
 
 
-def _needed_ports(spec: ServiceSpec, old_ports: set[int]) -> set[int]:
+def _ports_used_by_clients(spec: ServiceSpec, old_ports: set[int]) -> set[int]:
     """Return the ports that clients use: those of the old tasks that are routed or published.
 
     Of a service that declares none, every fixed port may be in use by other services.

@@ -28,7 +28,7 @@ from dray.views import RolloutState
 __all__ = ["unmet_dependency", "unmet_for_update"]
 
 _STARTED_STATES = frozenset({AttemptState.RUNNING, AttemptState.COMPLETED})
-_FAILED_ROLLOUTS = frozenset(
+_FAILED_ROLLOUT_STATES = frozenset(
     {RolloutState.PAUSED, RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK}
 )
 
@@ -44,7 +44,7 @@ def unmet_dependency(context: PlanningContext, record: ServiceRecord) -> str:
         return ""
     key = ServiceKey(record.project, record.spec.name)
     is_job = record.spec.mode.kind in JOB_KINDS
-    tasks = _tasks(context, key)
+    tasks = _service_tasks(context, key)
     if tasks and (
         not is_job or any(context.matches_revision(task, record.revision) for task in tasks)
     ):
@@ -54,7 +54,9 @@ def unmet_dependency(context: PlanningContext, record: ServiceRecord) -> str:
         has_run = is_job and any(slot.service_key == key for slot in context.snapshot.job_verdicts)
         if not has_run:
             return ""
-    return _first_unmet(context, record, _deployment_of(context, record), is_update=False)
+    return _first_unmet_dependency(
+        context, record, _revision_being_deployed(context, record), is_update=False
+    )
 
 
 def unmet_for_update(context: PlanningContext, record: ServiceRecord) -> str:
@@ -64,10 +66,12 @@ def unmet_for_update(context: PlanningContext, record: ServiceRecord) -> str:
         context: What the plan is made from.
         record: The service's newest revision.
     """
-    return _first_unmet(context, record, record, is_update=True)
+    return _first_unmet_dependency(context, record, record, is_update=True)
 
 
-def _deployment_of(context: PlanningContext, record: ServiceRecord) -> ServiceRecord | None:
+def _revision_being_deployed(
+    context: PlanningContext, record: ServiceRecord
+) -> ServiceRecord | None:
     """Return the revision that starting a service deploys; None for a routine run of a job.
 
     Only the first scheduled run of a revision deploys it. A nightly backup must not stop because
@@ -87,7 +91,7 @@ def _deployment_of(context: PlanningContext, record: ServiceRecord) -> ServiceRe
     return None if has_run else job
 
 
-def _first_unmet(
+def _first_unmet_dependency(
     context: PlanningContext,
     record: ServiceRecord,
     deployed: ServiceRecord | None,
@@ -100,7 +104,7 @@ def _first_unmet(
             break
         key = ServiceKey(other.project, dependency.service)
         if other.spec.mode.kind in JOB_KINDS:
-            reason = "" if _has_completed(context, key, other) else f"{key.service} to complete"
+            reason = "" if _has_job_completed(context, key, other) else f"{key.service} to complete"
         elif dependency.condition is DependencyCondition.COMPLETED:  # not a job: it never will
             reason = "" if is_update or via else f"{key.service} to complete"
         else:
@@ -108,10 +112,10 @@ def _first_unmet(
             # A sidecar loses its shared namespace when the owner is replaced, so it must follow at
             # once.
             if deployed is not None and key.service not in record.spec.task.lenders:
-                reason = _pending_update(context, other, dependency, deployed)
+                reason = _describe_pending_update(context, other, dependency, deployed)
             if not reason and not via:
-                reason = _unmet_condition(context, key, dependency)
-        if reason and (dependency.required or not _has_failed(context, key)):
+                reason = _describe_unmet_condition(context, key, dependency)
+        if reason and (dependency.required or not _has_dependency_failed(context, key)):
             return f"waits for {reason}" + (f" ({via} depends on it)" if via else "")
     return ""
 
@@ -133,12 +137,14 @@ def _transitive_dependencies(
                 continue
             yield via, dependency, other
             key = ServiceKey(record.project, dependency.service)
-            if key.service not in seen and (dependency.required or not _has_failed(context, key)):
+            if key.service not in seen and (
+                dependency.required or not _has_dependency_failed(context, key)
+            ):
                 seen.add(key.service)
                 queue.append((key.service, other))
 
 
-def _pending_update(
+def _describe_pending_update(
     context: PlanningContext,
     other: ServiceRecord,
     dependency: Dependency,
@@ -158,7 +164,7 @@ def _pending_update(
         key, rollout.to_revision, other.revision
     ):
         return pending if has_old else ""
-    if rollout.state in _FAILED_ROLLOUTS:
+    if rollout.state in _FAILED_ROLLOUT_STATES:
         # What was applied after the failure is meant for the revision that still runs.
         is_held = has_old and deployed.created_unix_s <= rollout.started_unix_s
         return f"{key.service}, whose update has failed" if is_held else ""
@@ -167,14 +173,18 @@ def _pending_update(
     replacing = {
         slot for batch in rollout.batches if not batch.settled_unix_s for slot in batch.slots
     }
-    ready = {task.task.slot.slot for task in new if _meets(context, task, dependency.condition)}
+    ready = {
+        task.task.slot.slot for task in new if _meets_condition(context, task, dependency.condition)
+    }
     return pending if has_old or replacing - ready else ""
 
 
-def _unmet_condition(context: PlanningContext, key: ServiceKey, dependency: Dependency) -> str:
+def _describe_unmet_condition(
+    context: PlanningContext, key: ServiceKey, dependency: Dependency
+) -> str:
     """Return the condition that no task of a dependency meets, in words; empty: one does."""
     tasks = _live_tasks(context, key)
-    if any(_meets(context, task, dependency.condition) for task in tasks):
+    if any(_meets_condition(context, task, dependency.condition) for task in tasks):
         return ""
     if dependency.condition is DependencyCondition.STARTED:
         return f"a task of {key.service} to run"
@@ -186,7 +196,9 @@ def _unmet_condition(context: PlanningContext, key: ServiceKey, dependency: Depe
     return f"a task of {key.service} to run and its health check to succeed"
 
 
-def _meets(context: PlanningContext, task: AssignedTask, condition: DependencyCondition) -> bool:
+def _meets_condition(
+    context: PlanningContext, task: AssignedTask, condition: DependencyCondition
+) -> bool:
     attempt = context.attempt(task)
     if attempt is None:
         return False
@@ -197,7 +209,7 @@ def _meets(context: PlanningContext, task: AssignedTask, condition: DependencyCo
     return attempt.state in _STARTED_STATES
 
 
-def _tasks(context: PlanningContext, key: ServiceKey) -> list[AssignedTask]:
+def _service_tasks(context: PlanningContext, key: ServiceKey) -> list[AssignedTask]:
     return [task for tasks in context.held.get(key, {}).values() for task in tasks]
 
 
@@ -205,7 +217,7 @@ def _live_tasks(context: PlanningContext, key: ServiceKey) -> list[AssignedTask]
     """Return the tasks of a service that are neither stopping nor lost with their node."""
     return [
         task
-        for task in _tasks(context, key)
+        for task in _service_tasks(context, key)
         if not task.task.stop and not context.is_given_up(task)
     ]
 
@@ -216,11 +228,15 @@ def _lacks_health_check(context: PlanningContext, tasks: list[AssignedTask]) -> 
     return bool(running) and all(attempt.health is Health.NONE for attempt in running)
 
 
-def _has_failed(context: PlanningContext, other: ServiceKey) -> bool:
+def _has_dependency_failed(context: PlanningContext, other: ServiceKey) -> bool:
     """Return whether a dependency has failed: its job, its update, a task, or a health check."""
     record = context.snapshot.services[other]
     rollout = context.snapshot.rollouts.get(other)
-    if rollout and rollout.to_revision == record.revision and rollout.state in _FAILED_ROLLOUTS:
+    if (
+        rollout
+        and rollout.to_revision == record.revision
+        and rollout.state in _FAILED_ROLLOUT_STATES
+    ):
         return True
     for slot, verdict in context.snapshot.job_verdicts.items():
         is_current = slot.service_key == other and context.are_revisions_equivalent(
@@ -229,7 +245,9 @@ def _has_failed(context: PlanningContext, other: ServiceKey) -> bool:
         if is_current and verdict.exit_code != 0:
             return True
     tasks = [
-        task for task in _tasks(context, other) if context.matches_revision(task, record.revision)
+        task
+        for task in _service_tasks(context, other)
+        if context.matches_revision(task, record.revision)
     ]
     attempts = [attempt for task in tasks if (attempt := context.attempt(task))]
     return any(
@@ -240,7 +258,7 @@ def _has_failed(context: PlanningContext, other: ServiceKey) -> bool:
     )
 
 
-def _has_completed(context: PlanningContext, other: ServiceKey, record: ServiceRecord) -> bool:
+def _has_job_completed(context: PlanningContext, other: ServiceKey, record: ServiceRecord) -> bool:
     """Return whether all slots of a job have completed, and at least one has."""
     verdicts = [
         verdict

@@ -22,7 +22,7 @@ def find_stand_ins(
 
     A slot without a task gets none, since it may be waiting for the capacity of the surplus.
     """
-    lacking = sum(_is_lacking(context, held.get(number, [])) for number in wanted)
+    lacking = sum(_is_slot_unavailable(context, held.get(number, [])) for number in wanted)
     serving = [
         item.task.task_id
         for number in sorted(held)
@@ -33,7 +33,7 @@ def find_stand_ins(
     return set(serving[:lacking])
 
 
-def _is_lacking(context: PlanningContext, items: list[AssignedTask]) -> bool:
+def _is_slot_unavailable(context: PlanningContext, items: list[AssignedTask]) -> bool:
     """Return whether a slot has tasks, of which none serves, sleeps or has completed."""
     live = [item for item in items if not item.task.stop]
     attempts = [attempt for item in live if (attempt := context.attempt(item))]

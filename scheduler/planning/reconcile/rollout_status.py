@@ -1,0 +1,97 @@
+"""Summarizes each slot's tasks for a rollout: old or new revision, healthy or failed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from dray.model import (
+    TERMINAL_ATTEMPT_STATES,
+    AttemptReport,
+    AttemptState,
+    Health,
+    RestartCondition,
+    ServiceKey,
+    ServiceRevision,
+)
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES, SlotView
+from dray.scheduler.store.core.records import RolloutVerdict
+from dray.views import RolloutState
+
+__all__ = ["UNFINISHED_ROLLOUT_STATES", "rollout_status_by_slot"]
+
+UNFINISHED_ROLLOUT_STATES: Final = ACTIVE_ROLLOUT_STATES | {RolloutState.PAUSED}
+
+
+def rollout_status_by_slot(
+    context: PlanningContext,
+    key: ServiceKey,
+    target: ServiceRevision,
+    wanted: Iterable[int],
+    stored: RolloutVerdict | None,
+) -> dict[int, SlotView]:
+    """Return the slots as a rollout sees them; empty if there is no rollout, and none is due."""
+    held = context.held.get(key, {})
+    is_open = stored is not None and stored.state in UNFINISHED_ROLLOUT_STATES
+    if not is_open and all(
+        item.task.service_revision == target for items in held.values() for item in items
+    ):
+        return {}
+    is_long = stored is not None and stored.canary is not None and stored.canary.step > 0
+    return {
+        number: _rollout_status_of_slot(context, key, target, held.get(number, []), is_long=is_long)
+        for number in wanted
+    }
+
+
+def _rollout_status_of_slot(
+    context: PlanningContext,
+    key: ServiceKey,
+    target: ServiceRevision,
+    items: list[AssignedTask],
+    *,
+    is_long: bool,
+) -> SlotView:
+    """Return a slot as a rollout sees it. With `is_long`, a host reboot is not a failure."""
+    live = [item for item in items if not item.task.stop]
+    new, old = [], []
+    for item in live:
+        if not context.matches_revision(item, target):
+            if not context.has_reported_end(item):
+                old.append(item.task.service_revision)
+        elif not context.is_given_up(item):
+            new.append(item)
+    attempts = [attempt for item in new if (attempt := context.attempt(item))]
+    record = context.snapshot.service_revision(key, target)
+    may_pause = is_long or (record is not None and record.spec_entry.sleeps)
+    failed = [attempt for attempt in attempts if _has_attempt_failed(attempt, may_pause=may_pause)]
+    has_done = False
+    if record is not None and record.spec.task.restart.condition is RestartCondition.NONE:
+        has_done = any(attempt.state is AttemptState.COMPLETED for attempt in attempts)
+        failed = [] if has_done else failed  # it had to run once, and has
+    return SlotView(
+        max(old, default=None),
+        bool(new),
+        has_done
+        or any(context.serves(item) for item in new)
+        or any(attempt.is_asleep for attempt in attempts),
+        bool(failed),
+        next((attempt.reason for attempt in failed if attempt.reason), ""),
+        any(attempt.state is AttemptState.REJECTED for attempt in failed),
+    )
+
+
+def _has_attempt_failed(attempt: AttemptReport, *, may_pause: bool) -> bool:
+    """Return whether a new task has failed at least once, even if its node restarted it.
+
+    With `may_pause`, a restart after sleeping or after a host reboot is not a failure.
+    """
+    if attempt.is_asleep:
+        return False
+    has_ended = attempt.state in TERMINAL_ATTEMPT_STATES or attempt.attempt > 1
+    if may_pause and has_ended:
+        is_over = attempt.state in TERMINAL_ATTEMPT_STATES and not attempt.next_attempt_unix_s
+        has_ended = is_over or attempt.restarts > 0
+    return has_ended or attempt.health is Health.UNHEALTHY
