@@ -39,7 +39,7 @@ def main(action: str, arguments: Sequence[str]) -> int:
         DrayError: A setting is wrong, or the daemon cannot go on; the message says what to do.
     """
     if action != "run":
-        return _run_short_command(action, arguments)
+        return _run_config_or_doctor(action, arguments)
     settings = NodeSettings.load(arguments)
     from dray.node.server import Server  # the short commands do without it
 
@@ -50,7 +50,7 @@ def main(action: str, arguments: Sequence[str]) -> int:
     return 0
 
 
-def _run_short_command(action: str, arguments: Sequence[str]) -> int:
+def _run_config_or_doctor(action: str, arguments: Sequence[str]) -> int:
     """Print the settings, or diagnose the host's network."""
     try:
         settings = NodeSettings.load(arguments)

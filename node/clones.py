@@ -32,7 +32,7 @@ COPY_HINT: Final = (
     "to make it a node of its own: `dray leave`, then `dray join`; to replace an original that is "
     "gone for good: `dray readdress`"
 )
-_FILE: Final = "host.json"
+_HOST_FILE_NAME: Final = "host.json"
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class Host:
 def read_host(directory: Path) -> Host | None:
     """Return the record in a data directory; None: there is no readable one. Blocks."""
     try:
-        fields = json.loads((directory / _FILE).read_bytes())
+        fields = json.loads((directory / _HOST_FILE_NAME).read_bytes())
         return Host(str(fields["boot_id"]), str(fields["address"]), str(fields["original"]))
     except (OSError, ValueError, KeyError, TypeError):
         return None
@@ -65,7 +65,7 @@ def write_host(directory: Path, host: Host) -> None:
     Raises:
         DrayError: The disk is full or broken.
     """
-    write_file(directory / _FILE, json.dumps(asdict(host)).encode())
+    write_file(directory / _HOST_FILE_NAME, json.dumps(asdict(host)).encode())
 
 
 def copy_problem(name: str, original: str) -> str:
@@ -104,9 +104,9 @@ class CloneCheck:
                 original = last.original
                 await self.ask_leader()
             elif last.boot_id != self.here.boot_id and (
-                original := await self._find_original(last)
+                original := await self._find_original_address(last)
             ):
-                await self._store(replace(last, original=original))
+                await self._save_host_record(replace(last, original=original))
             else:
                 break
             if original != reported:
@@ -114,16 +114,16 @@ class CloneCheck:
                 reported = original
             await self.clock.sleep(IDLE_INTERVAL_S)
         if last != self.here:
-            await self._store(self.here)
+            await self._save_host_record(self.here)
 
     async def confirm(self) -> str:
         """Mark a running node as a copy if the leader says so; return the original's address."""
         original = await self.ask_leader()
         if original:
-            await self._store(replace(self.here, original=original))
+            await self._save_host_record(replace(self.here, original=original))
         return original or ""
 
-    async def _find_original(self, last: Host) -> str:
+    async def _find_original_address(self, last: Host) -> str:
         """Return the address of the original; empty: this host is no copy.
 
         A daemon at the previous address may be the original without a stream to the leader, or
@@ -152,7 +152,7 @@ class CloneCheck:
             return False
         return await _accepts(HostPort(address, self.gossip_port))
 
-    async def _store(self, host: Host) -> None:
+    async def _save_host_record(self, host: Host) -> None:
         try:
             await asyncio.to_thread(write_host, self.directory, host)
         except DrayError as error:  # the next start asks again

@@ -27,28 +27,28 @@ class DebouncedViews:
         """Take the views from another source."""
         self._source = source
         self._clock = clock
-        self._delivered: FactView | None = None
-        self._added_at_s = float("-inf")
+        self._last_delivered_view: FactView | None = None
+        self._additions_delivered_at_s = float("-inf")
 
     def view(self) -> FactView:
         """Return the newest view."""
-        self._delivered = self._source.view()
-        return self._delivered
+        self._last_delivered_view = self._source.view()
+        return self._last_delivered_view
 
     async def wait_view(self, after_sequence: int) -> FactView:
         """Return a view with a higher sequence, once it is urgent or its delay is over."""
         newer = await self._source.wait_view(after_sequence)
-        delivered = self._delivered
+        delivered = self._last_delivered_view
         if delivered is not None and delivered.sequence == after_sequence:
             newer = await self._debounce(delivered, newer)
-        self._delivered = newer
+        self._last_delivered_view = newer
         return newer
 
     async def _debounce(self, delivered: FactView, newer: FactView) -> FactView:
         """Return the newest view once its changes are due."""
         while newer.only_adds_since(delivered.sequence):
-            if self._is_due():
-                self._added_at_s = self._clock.monotonic_s()
+            if self._are_additions_due():
+                self._additions_delivered_at_s = self._clock.monotonic_s()
                 break
             await self._clock.sleep(POLL_S)
             newer = await self._wait_newer_or_due(newer.sequence)
@@ -56,11 +56,11 @@ class DebouncedViews:
 
     async def _wait_newer_or_due(self, after_sequence: int) -> FactView:
         """Return the newest view once there is another one, or once additions are due."""
-        remaining_s = self._added_at_s + ADDITIONS_EVERY_S - self._clock.monotonic_s()
+        remaining_s = self._additions_delivered_at_s + ADDITIONS_EVERY_S - self._clock.monotonic_s()
         results = await first_of(
             self._source.wait_view(after_sequence), self._clock.sleep(remaining_s)
         )
         return results[0] if 0 in results else self._source.view()
 
-    def _is_due(self) -> bool:
-        return self._clock.monotonic_s() >= self._added_at_s + ADDITIONS_EVERY_S
+    def _are_additions_due(self) -> bool:
+        return self._clock.monotonic_s() >= self._additions_delivered_at_s + ADDITIONS_EVERY_S

@@ -105,7 +105,7 @@ def _membership_problems(settings: NodeSettings) -> list[tuple[str, str]]:
 
 
 async def check_host(config: NetworkConfig, engine: EngineNetworks) -> Examination:
-    """Examine the machine without changing anything.
+    """Examine the host without changing anything.
 
     Raises:
         DrayError: A tool is missing, or the process may not look.
@@ -116,20 +116,20 @@ async def check_host(config: NetworkConfig, engine: EngineNetworks) -> Examinati
     problem = ""
     try:
         network = await engine.find()
-        ends = await engine.list_veth_indexes() if network is not None else ()
-        loose = unattached_interfaces(observed.links, ends)
+        veth_indexes = await engine.list_veth_indexes() if network is not None else ()
+        unattached = unattached_interfaces(observed.links, veth_indexes)
         opens = await engine.opens_networks()
         docker_chains = await asyncio.to_thread(kernel.docker_chains) if opens else {}
         observed = replace(
             observed,
             docker_network=network,
-            strays=loose,
+            strays=unattached,
             opens_networks=opens,
             docker_chains=docker_chains,
         )
     except DrayError as error:
         observed, problem = replace(observed, is_engine_there=False), str(error)
-    examination = Examination(
+    diagnosis = Examination(
         config,
         observed,
         plan(config, observed, reduced_mtus(observed)),
@@ -137,8 +137,8 @@ async def check_host(config: NetworkConfig, engine: EngineNetworks) -> Examinati
         await asyncio.to_thread(firewall.list_tunnel_peers),
         engine_problem=problem,
     )
-    if any(problems(examination)):
-        return examination
+    if any(problems(diagnosis)):
+        return diagnosis
     known = await asyncio.to_thread(firewall.known_containers)
     later = restart_problems(
         await engine.info(),
@@ -146,7 +146,7 @@ async def check_host(config: NetworkConfig, engine: EngineNetworks) -> Examinati
         has_settings=await asyncio.to_thread(has_engine_settings),
     )
     return replace(
-        examination,
+        diagnosis,
         trials=await probe_connectivity(config, observed.links[TUNNEL].mtu, known),
         later=tuple(later),
     )
@@ -180,25 +180,23 @@ def problems(done: Examination) -> Iterator[tuple[str, str]]:
         yield step.problem, shell_command(step, done.config, done.observed)
     if done.observed.is_table_whole:
         yield from _table_problems(done)
-    trials = done.trials or Connectivity()
-    trials = replace(trials, unreachable=(*done.silent, *trials.unreachable))
-    yield from connectivity_problems(done.config, trials)
+    connectivity = done.trials or Connectivity()
+    connectivity = replace(connectivity, unreachable=(*done.silent, *connectivity.unreachable))
+    yield from connectivity_problems(done.config, connectivity)
     yield from done.later
 
 
-def _table_problems(examination: Examination) -> Iterator[tuple[str, str]]:
+def _table_problems(diagnosis: Examination) -> Iterator[tuple[str, str]]:
     remedy = "restart the daemon, which writes the table again: systemctl restart dray-node"
-    missing = BASE_CHAINS - examination.chains
+    missing = BASE_CHAINS - diagnosis.chains
     if missing:
         yield f"the nftables table dray lacks its chains {_join_sorted(missing)}", remedy
     peers = {
-        peer.address
-        for peer in examination.config.peers
-        if peer.node_id != examination.config.node_id
+        peer.address for peer in diagnosis.config.peers if peer.node_id != diagnosis.config.node_id
     }
-    if unknown_peers := examination.guarded - peers:
+    if unknown_peers := diagnosis.guarded - peers:
         yield f"{_join_sorted(unknown_peers)} may send into the tunnel, but is not a node", remedy
-    if blocked_peers := peers - examination.guarded:
+    if blocked_peers := peers - diagnosis.guarded:
         yield f"packets from {_join_sorted(blocked_peers)} are not accepted from the tunnel", remedy
 
 
@@ -207,7 +205,7 @@ def _join_sorted(names: Iterable[str]) -> str:
 
 
 def shell_command(step: Step, config: NetworkConfig, observed: ObservedNetwork) -> str:
-    """Return the shell command that carries out a step."""
+    """Return the shell command that executes a step."""
     if step.kind is StepKind.DOCKER_NETWORK:
         wanted = docker_network(config, int(step.command))
         return (

@@ -24,7 +24,7 @@ class HostShutdown(enum.Enum):
     OFF = 2
 
 
-_TARGETS: Final = {
+_SHUTDOWN_KIND_BY_TARGET: Final = {
     "reboot.target": HostShutdown.RESTART,
     "kexec.target": HostShutdown.RESTART,
     "soft-reboot.target": HostShutdown.RESTART,
@@ -58,8 +58,8 @@ def parse_shutdown_job(jobs: str) -> HostShutdown | None:
     """Find a shutdown in systemd's list of jobs, with lines such as `12 reboot.target start …`."""
     for line in jobs.splitlines():
         match line.split():
-            case [_, unit, "start", *_] if unit in _TARGETS:
-                return _TARGETS[unit]
+            case [_, unit, "start", *_] if unit in _SHUTDOWN_KIND_BY_TARGET:
+                return _SHUTDOWN_KIND_BY_TARGET[unit]
     return None
 
 
@@ -67,15 +67,17 @@ def parse_shutdown_job(jobs: str) -> HostShutdown | None:
 async def extend_stop_timeout() -> AsyncIterator[None]:
     """Extend systemd's stop timeout for this service while the block runs."""
     address = os.environ.get("NOTIFY_SOCKET", "")  # noqa: TID251 - systemd's, not a setting
-    asking = asyncio.create_task(_extend_timeout(address), name="extend stop timeout")
+    extending = asyncio.create_task(
+        _extend_timeout_periodically(address), name="extend stop timeout"
+    )
     try:
         yield
     finally:
-        asking.cancel()
-        await asyncio.wait({asking})
+        extending.cancel()
+        await asyncio.wait({extending})
 
 
-async def _extend_timeout(address: str) -> None:
+async def _extend_timeout_periodically(address: str) -> None:
     if not address:
         return
     if address.startswith("@"):  # an abstract socket

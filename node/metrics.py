@@ -53,20 +53,20 @@ class NodeMetrics(Collector):
         requests: Callable[[], Iterable[RouteRequests]],
     ) -> None:
         """Set the functions that return the current values."""
-        self._states = states
-        self._faults = faults
-        self._usage = usage
+        self._get_task_states = states
+        self._get_faults = faults
+        self._get_node_usage = usage
         self._is_connected = is_connected
-        self._loops = loops
-        self._counted = counted
+        self._get_loop_statuses = loops
+        self._get_gossip_counters = counted
         self._members = members
-        self._lateness_s = lateness_s
-        self._dns_counts = names
-        self._requests = requests
+        self._get_gossip_lag_s = lateness_s
+        self._get_dns_counts = names
+        self._get_request_counts = requests
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
-        states = tuple(self._states())
+        states = tuple(self._get_task_states())
         yield from _task_metrics(states)
         connected = GaugeMetricFamily(
             "dray_node_leader_connected", "Whether the stream to the leader is up."
@@ -76,14 +76,14 @@ class NodeMetrics(Collector):
         faults = GaugeMetricFamily(
             "dray_node_fault", "What is wrong with the node.", labels=["kind"]
         )
-        for fault in self._faults():
+        for fault in self._get_faults():
             faults.add_metric([fault.kind.name.lower()], 1.0)
         yield faults
-        yield from _usage(self._usage())
+        yield from _usage_metrics(self._get_node_usage())
         restarts = CounterMetricFamily(
             "dray_node_loop_restarts", "Starts of a loop after a failure.", labels=["loop"]
         )
-        for loop in self._loops():
+        for loop in self._get_loop_statuses():
             restarts.add_metric([loop.name], float(loop.restarts))
         yield restarts
         yield from self._gossip()
@@ -92,10 +92,10 @@ class NodeMetrics(Collector):
             "What the name server has done with queries since its process started.",
             labels=["what"],
         )
-        for what, count in dataclasses.asdict(self._dns_counts()).items():
+        for what, count in dataclasses.asdict(self._get_dns_counts()).items():
             dns_queries.add_metric([what], float(count))
         yield dns_queries
-        yield from _ingress_metrics(self._requests())
+        yield from _ingress_metrics(self._get_request_counts())
 
     def _gossip(self) -> Iterator[Metric]:
         counted = CounterMetricFamily(
@@ -103,21 +103,21 @@ class NodeMetrics(Collector):
             "What gossip has counted: probes, suspicions, refutations, false alarms …",
             labels=["what"],
         )
-        for what, count in sorted(self._counted().items()):
+        for what, count in sorted(self._get_gossip_counters().items()):
             counted.add_metric([what], float(count))
         yield counted
         members = GaugeMetricFamily(
             "dray_node_gossip_members", "Members by state.", labels=["state"]
         )
-        held = self._members()
+        counts = self._members()
         for state in MemberState:
-            members.add_metric([state.name.lower()], float(held.get(state, 0)))
+            members.add_metric([state.name.lower()], float(counts.get(state, 0)))
         yield members
         late = GaugeMetricFamily(
             "dray_node_gossip_lateness_seconds",
             "How late gossip's event loop ran at worst in the last minute.",
         )
-        late.add_metric([], self._lateness_s())
+        late.add_metric([], self._get_gossip_lag_s())
         yield late
 
 
@@ -129,7 +129,7 @@ def _task_metrics(states: tuple[TaskState, ...]) -> Iterator[Metric]:
     for state in AttemptState:
         tasks.add_metric([state.name.lower()], float(count[state]))
     yield tasks
-    ends = GaugeMetricFamily(
+    restarts = GaugeMetricFamily(
         "dray_node_task_restarts",
         "Attempts that ended by themselves within the restart window.",
         labels=["project", "service", "slot"],
@@ -138,11 +138,11 @@ def _task_metrics(states: tuple[TaskState, ...]) -> Iterator[Metric]:
         if task.ends_unix_s:
             slot = task.slot
             labels = [slot.project, slot.service, str(slot.slot)]
-            ends.add_metric(labels, float(len(task.ends_unix_s)))
-    yield ends
+            restarts.add_metric(labels, float(len(task.ends_unix_s)))
+    yield restarts
 
 
-def _usage(usage: NodeUsage) -> Iterator[Metric]:
+def _usage_metrics(usage: NodeUsage) -> Iterator[Metric]:
     for name, text, value in (
         ("cpu_cores", "CPUs in use.", usage.cpu_millis / 1000),
         ("memory_bytes", "Memory in use.", usage.memory_bytes),
@@ -157,7 +157,7 @@ def _usage(usage: NodeUsage) -> Iterator[Metric]:
         yield gauge
 
 
-def _ingress_metrics(counted: Iterable[RouteRequests]) -> Iterator[Metric]:
+def _ingress_metrics(route_counts: Iterable[RouteRequests]) -> Iterator[Metric]:
     """Yield the ingress proxy's request metrics, by route."""
     names = ["project", "service", "url"]
     requests = CounterMetricFamily(
@@ -175,7 +175,7 @@ def _ingress_metrics(counted: Iterable[RouteRequests]) -> Iterator[Metric]:
     )
     failed: Counter[tuple[str, str, str]] = Counter()
     buckets: dict[tuple[str, str, str], list[int]] = {}
-    for entry in counted:
+    for entry in route_counts:
         key = (entry.service.project, entry.service.service, entry.url)
         failed[key] += entry.errors
         known = buckets.get(key, [0] * len(DURATIONS_S))

@@ -51,15 +51,15 @@ class NetworkReconciler:
         while True:
             self._is_reconfigured.clear()  # before it is read: what comes meanwhile counts
             view = source.view()
-            wanted = wanted_by(view)
-            if wanted != applied:
+            desired = wanted_by(view)
+            if desired != applied:
                 try:
-                    await ensure(wanted)
+                    await ensure(desired)
                 except DrayError as error:
                     self._log.warning("network is not ready", error=str(error))
                     applied = None  # it may be partly applied
                     await self._clock.sleep(RETRY_INTERVAL_S)
                     continue
-                applied = wanted
+                applied = desired
             await self._clock.sleep(PASS_INTERVAL_S)
             await first_of(source.wait_view(view.sequence), self._is_reconfigured.wait())

@@ -22,7 +22,7 @@ __all__ = ["command", "rejoin"]
 
 JOIN_TIMEOUT: Final = "10m"  # for the scheduler there: a large cluster is copied first
 START_TIMEOUT_S: Final = 30.0
-_SYSTEMD: Final = Path("/run/systemd/system")
+_SYSTEMD_RUNTIME_DIRECTORY: Final = Path("/run/systemd/system")
 
 
 def command(message: Rejoin, token: Path, *, has_systemd: bool) -> tuple[str, ...]:
@@ -49,7 +49,7 @@ async def rejoin(message: Rejoin, *, run_dir: Path, log: Logger) -> None:
 
 
 def _start_join(message: Rejoin, token: Path) -> None:
-    has_systemd = _SYSTEMD.is_dir() and shutil.which("systemd-run") is not None
+    has_systemd = _SYSTEMD_RUNTIME_DIRECTORY.is_dir() and shutil.which("systemd-run") is not None
     argv = command(message, token, has_systemd=has_systemd)
     token.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_file(token, f"{message.token}\n".encode(), is_lasting=False)

@@ -97,7 +97,7 @@ CLIENTS_DEBOUNCE_S = 0.01
 
 
 @dataclass(frozen=True, slots=True)
-class _BaseParts:
+class _BaseComponents:
     """The parts that exist before the node has joined a cluster."""
 
     disk: Disk
@@ -113,7 +113,7 @@ class Server:
     """A node daemon."""
 
     def __init__(self, settings: NodeSettings, *, log: Logger) -> None:
-        """Make a daemon; `run` starts it."""
+        """Create the daemon; `run` starts it."""
         self._settings = settings
         self._log = log
         self._node: _Node | None = None
@@ -139,7 +139,7 @@ class Server:
         certificate = await asyncio.to_thread(Certificate, files) if files is not None else None
         socket_path = Path(settings.docker_host.removeprefix("unix://"))
         runtime = DockerRuntime(socket_path, own_login=read_own_login)
-        base = _BaseParts(
+        base = _BaseComponents(
             disk,
             runtime,
             Faults(clock, self._log),
@@ -151,24 +151,28 @@ class Server:
         try:
             config = await asyncio.to_thread(disk.read_config)
             if config is None or identity.cluster_id is None:
-                identity, config = await self._join(base, identity)
-            clones = await _clone_check(settings, base, config)
-            await clones.wait_until_admitted()
+                identity, config = await self._join_cluster(base, identity)
+            clone_detector = await _make_clone_detector(settings, base, config)
+            await clone_detector.wait_until_admitted()
             self._node = _Node(settings, base, identity, config)
             await self._node.run()
         finally:
             await runtime.close()
             await asyncio.to_thread(disk.close)
 
-    async def _join(self, base: _BaseParts, identity: Identity) -> tuple[Identity, NodeConfig]:
+    async def _join_cluster(
+        self, base: _BaseComponents, identity: Identity
+    ) -> tuple[Identity, NodeConfig]:
         """Register the node with the leader; return its identity and configuration."""
         self._log.info("joining a cluster", node=self._settings.name, node_id=identity.node_id)
-        monitor = _machine(self._settings, base, dict, dict)
+        monitor = _make_host_monitor(self._settings, base, dict, dict)
         await monitor.refresh_engine_info()
         await monitor.scan_gpus_quickly()
         await monitor.measure()
         discovery = NoDiscovery()
-        agent = _agent(self._settings, base, identity, PlainNetwork(), discovery, _NoContents())
+        agent = _make_agent(
+            self._settings, base, identity, PlainNetwork(), discovery, _NullContentSource()
+        )
         parts = SessionParts(
             base.disk,
             agent,
@@ -179,9 +183,9 @@ class Server:
             base.rng,
             base.log,
             lambda life: _make_node_info(self._settings, identity, life, monitor),
-            _ignore,
+            _ignore_message,
             lambda message, connection: None,
-            _ignore,
+            _ignore_message,
             lambda message: None,
         )
         session = Session(base.session, parts, identity, None)
@@ -190,7 +194,9 @@ class Server:
         return session.identity, session.config
 
 
-async def _clone_check(settings: NodeSettings, base: _BaseParts, config: NodeConfig) -> CloneCheck:
+async def _make_clone_detector(
+    settings: NodeSettings, base: _BaseComponents, config: NodeConfig
+) -> CloneCheck:
     """Return the check of whether this host is a copy of another one."""
     boot_id = await asyncio.to_thread(base.disk.boot_id)
     certificate, record = base.session.certificate, config.record
@@ -205,17 +211,23 @@ async def _clone_check(settings: NodeSettings, base: _BaseParts, config: NodeCon
             boot_id=boot_id,
         )
 
-    here = Host(boot_id, settings.advertise)
+    this_host = Host(boot_id, settings.advertise)
     return CloneCheck(
-        settings.data_dir, record.name, here, settings.gossip_port, ask_leader, base.clock, base.log
+        settings.data_dir,
+        record.name,
+        this_host,
+        settings.gossip_port,
+        ask_leader,
+        base.clock,
+        base.log,
     )
 
 
-async def _ignore(_: object) -> None:
+async def _ignore_message(_: object) -> None:
     """Ignore a message from the leader while the daemon is only joining."""
 
 
-class _NoContents:
+class _NullContentSource:
     """The `ContentSource` of a node that has not joined."""
 
     async def fetch(self, project: str, ref: ContentRef) -> Content:
@@ -227,14 +239,14 @@ class _Node:
     """The parts of a node that has joined a cluster, and their loops."""
 
     def __init__(
-        self, settings: NodeSettings, base: _BaseParts, identity: Identity, config: NodeConfig
+        self, settings: NodeSettings, base: _BaseComponents, identity: Identity, config: NodeConfig
     ) -> None:
         assert identity.cluster_id is not None
         self._settings = settings
         self._base = base
         self._identity = identity
         self._config = config
-        self._network_keeper = NetworkReconciler(base.clock, base.log)
+        self._network_reconciler = NetworkReconciler(base.clock, base.log)
         self.is_ending_containers = False
         self._gossip = GossipService(
             GossipConfig(
@@ -257,7 +269,7 @@ class _Node:
             EngineNetworks(socket),
             clock=base.clock,
             log=base.log,
-            resolv_conf=_resolv_conf,
+            resolv_conf=_build_resolv_conf,
         )
         self._dns = NodeDns(
             ServerConfig(
@@ -273,17 +285,24 @@ class _Node:
             log=base.log,
             staying=Staying(settings.run_dir / "names", BRIDGE_PORTS),
         )
-        self._agent = _agent(
-            settings, base, identity, self._network, self._gossip, self, self._peer_image, self._dns
+        self._agent = _make_agent(
+            settings,
+            base,
+            identity,
+            self._network,
+            self._gossip,
+            self,
+            self._stream_peer_image,
+            self._dns,
         )
-        self._machine = _machine(
+        self._host_monitor = _make_host_monitor(
             settings, base, lambda: self._agent.container_ids, lambda: self._agent.tasks.states
         )
         self._proxy = self._make_proxy()
-        self._requests = ProxyRequests(settings.run_dir, self._gossip.view, base.clock)
+        self._proxy_requests = ProxyRequests(settings.run_dir, self._gossip.view, base.clock)
         self._relays = self._make_relays()
         self._session = self._make_session()
-        self._renewal = self._make_renewal()
+        self._certificate_renewer = self._make_renewal()
         self._supervisor = Supervisor(clock=base.clock, rng=base.rng, log=base.log)
         self._metrics = MetricsServer(self._make_metrics, settings.metrics_listen)
 
@@ -294,7 +313,7 @@ class _Node:
             base.runtime,
             self._gossip,
             self._dns,
-            self._machine.recent,
+            self._host_monitor.recent,
             self._identity,
             base.clock,
             base.log,
@@ -307,10 +326,10 @@ class _Node:
             self._agent,
             self._gossip,
             base.runtime,
-            self._machine,
+            self._host_monitor,
             base.faults,
             base.clock,
-            self._requests.entries,
+            self._proxy_requests.entries,
         )
         parts = SessionParts(
             base.disk,
@@ -321,7 +340,7 @@ class _Node:
             base.clock,
             base.rng,
             base.log,
-            lambda life: _make_node_info(self._settings, self._identity, life, self._machine),
+            lambda life: _make_node_info(self._settings, self._identity, life, self._host_monitor),
             self._on_config,
             self._relays.open,
             partial(rejoin, run_dir=self._settings.run_dir, log=base.log),
@@ -359,21 +378,21 @@ class _Node:
         return NodeMetrics(
             states=lambda: tuple(self._agent.tasks.states.values()),
             faults=self._base.faults.all,
-            usage=self._machine.node_usage,
+            usage=self._host_monitor.node_usage,
             is_connected=lambda: self._session.connection is not None,
             loops=lambda: self._supervisor.statuses(),
             counted=self._gossip.counted,
             members=self._gossip.states,
             lateness_s=self._gossip.lateness_s,
             names=self._dns.counts,
-            requests=self._requests.entries,
+            requests=self._proxy_requests.entries,
         )
 
     async def fetch(self, project: str, ref: ContentRef) -> Content:
         """Fetch content from the leader."""
         return await self._session.fetch(project, ref)
 
-    def _peer_image(self, task_id: TaskId) -> AsyncGenerator[bytes, None]:
+    def _stream_peer_image(self, task_id: TaskId) -> AsyncGenerator[bytes, None]:
         certificate = self._base.session.certificate
         return stream_peer_image(
             self._session, certificate, task_id, insecure=self._settings.insecure
@@ -385,29 +404,29 @@ class _Node:
         """Run all loops until cancelled."""
         await self._agent.load()
         self._agent.join(self._config.record.cluster_id)
-        await self._machine.refresh_engine_info()
-        await self._machine.scan_gpus_quickly()
-        await self._machine.measure()
+        await self._host_monitor.refresh_engine_info()
+        await self._host_monitor.scan_gpus_quickly()
+        await self._host_monitor.measure()
         self._apply(self._config)
         await asyncio.to_thread(self._metrics.start)
         add = self._supervisor.add
         add("gossip", self._run_gossip)
         add("agent", self._agent.run)
         add("session", self._session.run)
-        add("clones", self._stop_if_copy)
+        add("clones", self._stop_if_clone)
         add("relays", self._relays.run)
-        if self._renewal is not None:
-            add("certificate", self._renewal.run)
-        add("machine", self._machine.run)
+        if self._certificate_renewer is not None:
+            add("certificate", self._certificate_renewer.run)
+        add("machine", self._host_monitor.run)
         add("network", self._reconcile_network)
         add("network-repair", self._network.keep)
         add("balance", lambda: self._network.follow(self._gossip))
         add("dns", self._dns.run)
         add("clients", self._sync_dns_clients)
         add("ingress", self._proxy.run)
-        add("requests", self._requests.run)
+        add("requests", self._proxy_requests.run)
         add("faults", self._collect_faults)
-        add("engine", self._follow_engine)
+        add("engine", self._report_engine_changes)
         running = asyncio.create_task(self._supervisor.run(), name="loops")
         try:
             await asyncio.wait({running})
@@ -432,7 +451,7 @@ class _Node:
         )
         await self._gossip.run()
 
-    async def _stop_if_copy(self) -> None:
+    async def _stop_if_clone(self) -> None:
         """Stop all tasks and the daemon if this host turns out to be a clone of a running node.
 
         Raises:
@@ -442,7 +461,9 @@ class _Node:
         while not original:
             await sleep_in_step(base.clock, FAULTS_EVERY_S)
             if self._session.is_id_taken:
-                original = await (await _clone_check(self._settings, base, self._config)).confirm()
+                original = await (
+                    await _make_clone_detector(self._settings, base, self._config)
+                ).confirm()
         await self._session.end_all()
         tasks = self._agent.tasks
         while not all(state.is_ended for state in tasks.states.values()):
@@ -482,7 +503,7 @@ class _Node:
             self._gossip.join(config.gossip_seeds)
         if config.removed_nodes:
             self._gossip.remove(config.removed_nodes)
-        self._network_keeper.mark_reconfigured()
+        self._network_reconciler.mark_reconfigured()
 
     async def _reconcile_network(self) -> None:
         """Keep the host's network in sync with the node's configuration and gossip."""
@@ -490,7 +511,7 @@ class _Node:
         last = await asyncio.to_thread(disk.read_network)
         before = last.peers if last is not None else ()
         kept_until_s = clock.monotonic_s() + STORED_PEERS_TTL_S
-        address, closed = self._settings.advertise, _closed_ports(self._settings)
+        address, closed = self._settings.advertise, _list_blocked_ports(self._settings)
 
         def wanted_by(view: FactView) -> NetworkConfig:
             nonlocal before
@@ -502,7 +523,7 @@ class _Node:
             await asyncio.to_thread(disk.write_network, wanted)
             await self._network.ensure(wanted)
 
-        await self._network_keeper.run(self._gossip, wanted_by, ensure)
+        await self._network_reconciler.run(self._gossip, wanted_by, ensure)
 
     async def _sync_dns_clients(self) -> None:
         """Tell the name server the tasks' addresses, before their first query."""
@@ -519,10 +540,10 @@ class _Node:
                 sent = (assigned, addresses)
             await self._base.clock.sleep(CLIENTS_DEBOUNCE_S)
 
-    async def _follow_engine(self) -> None:
+    async def _report_engine_changes(self) -> None:
         """Report changes of the Docker Engine to the leader."""
         await report_engine_changes(
-            lambda: self._machine.engine, self._session.reconnect, self._base.clock
+            lambda: self._host_monitor.engine, self._session.reconnect, self._base.clock
         )
 
     async def _collect_faults(self) -> None:
@@ -534,14 +555,14 @@ class _Node:
             faults.replace_faults("network", self._network.problems())
             faults.replace_faults("dns", self._dns.problems())
             clock = self._base.clock
-            off = self._session.clock_check.fault(clock.monotonic_s(), clock.unix_s())
-            faults.tell("clock", {FaultKind.CLOCK_OFF: off} if off else {})
+            skew_message = self._session.clock_check.fault(clock.monotonic_s(), clock.unix_s())
+            faults.tell("clock", {FaultKind.CLOCK_OFF: skew_message} if skew_message else {})
             await sleep_in_step(clock, FAULTS_EVERY_S)
 
 
-def _agent(
+def _make_agent(
     settings: NodeSettings,
-    base: _BaseParts,
+    base: _BaseComponents,
     identity: Identity,
     network: NodeNetwork,
     discovery: Discovery,
@@ -574,9 +595,9 @@ def _agent(
     )
 
 
-def _machine(
+def _make_host_monitor(
     settings: NodeSettings,
-    base: _BaseParts,
+    base: _BaseComponents,
     containers: Callable[[], Mapping[TaskId, str]],
     states: Callable[[], Mapping[TaskId, TaskState]],
 ) -> HostMonitor:
@@ -593,7 +614,7 @@ def _machine(
     )
 
 
-def _closed_ports(settings: NodeSettings) -> tuple[int, ...]:
+def _list_blocked_ports(settings: NodeSettings) -> tuple[int, ...]:
     """Return the control plane ports that containers may not reach.
 
     The API ports are closed only without TLS. The node does not know whether etcd uses TLS.
@@ -628,7 +649,7 @@ def _dns_address(subnet: str) -> HostPort:
     return HostPort(gateway(subnet), DNS_PORT)
 
 
-def _resolv_conf(task: TaskAssignment, template: TaskTemplate, server: str) -> str:
+def _build_resolv_conf(task: TaskAssignment, template: TaskTemplate, server: str) -> str:
     container = template.container
     return container_resolv_conf(
         (server,),

@@ -28,7 +28,7 @@ from dray.names import check_label
 __all__ = ["NodeSettings"]
 
 
-def _node_name(name: str) -> str:
+def _validate_node_name(name: str) -> str:
     try:
         return check_label(name, "node")
     except InvalidRequest as error:
@@ -44,7 +44,7 @@ class NodeSettings(DaemonSettings):
         description="Schedulers to contact. Name all of them: if the only one given is down, this "
         "node cannot join."
     )
-    name: Annotated[str, AfterValidator(_node_name)] = Field(
+    name: Annotated[str, AfterValidator(_validate_node_name)] = Field(
         description="Name of this node, a DNS label, unique in the cluster."
     )
     advertise: Annotated[Address, Flag(metavar="ADDR")] = Field(

@@ -85,9 +85,9 @@ ENGINE_RETRY_S: Final = 0.5
 END_TOLD_S: Final = 0.5  # how long an exit stays reported, so that no scheduling round misses it
 # How long clients go on using an endpoint after all name servers and VIP tables have dropped it:
 # the TTL of their cached answers, and connections that are being made meanwhile.
-_CLIENT_CACHE_S: Final = TTL_S + 0.5
+_CLIENT_DNS_CACHE_S: Final = TTL_S + 0.5
 _PUBLISH_DEBOUNCE_S: Final = 0.01
-_SPECS_AHEAD_MAX: Final = 2_000  # revisions of services that are kept from one stream
+_CACHED_SPECS_MAX: Final = 2_000  # revisions of services that are kept from one stream
 _T = TypeVar("_T")
 
 
@@ -164,23 +164,23 @@ class Agent:
             parts.peer_image,
         )
         self.singletons = Singletons(self.tasks, parts.guard, self.work, parts.clock, parts.log)
-        self._outage = EngineOutage(self.tasks, parts.runtime, parts.clock, self._wake)
-        self._specs_ahead: dict[tuple[ServiceKey, int], TaskSpecEntry] = {}
+        self._outage_monitor = EngineOutage(self.tasks, parts.runtime, parts.clock, self._wake)
+        self._cached_specs: dict[tuple[ServiceKey, int], TaskSpecEntry] = {}
         self._runners: dict[TaskId, TaskRunner] = {}
-        self._group: asyncio.TaskGroup | None = None
-        self._ignored: set[str] = set()  # containers of no task, each logged once
-        # Containers whose process ended, which the engine may not know yet, and whether they may
-        # start again at once.
-        self._ended: dict[str, bool] = {}
+        self._task_group: asyncio.TaskGroup | None = None
+        self._ignored_container_ids: set[str] = set()  # containers of no task, each logged once
+        # Containers whose process has exited, which the engine may not know yet, and whether each
+        # may restart immediately.
+        self._may_restart_by_exited_id: dict[str, bool] = {}
         self._published_facts: dict[ServiceKey, object] = {}
-        self._published: AssignedTasks | None = None
-        self._serving: tuple[TaskState, ...] = ()
+        self._published_assignment: AssignedTasks | None = None
+        self._published_states: tuple[TaskState, ...] = ()
         self.has_published = asyncio.Event()
-        self._is_adopted = False
-        self._is_reboot = False
-        self._is_ending = False
-        self._joined = Signal()
-        self._confirmed = asyncio.Event()
+        self._has_adopted_containers = False
+        self._has_host_rebooted = False
+        self._is_shutting_down = False
+        self._cluster_joined = Signal()
+        self._assignment_confirmed = asyncio.Event()
         self._may_start_from_disk = asyncio.Event()
 
     # ---- stored state ----------------------------------------------------------------------------
@@ -192,16 +192,16 @@ class Agent:
             DrayError: The disk cannot be read.
         """
         disk = self._parts.disk
-        found = await asyncio.to_thread(disk.read_tasks)
+        stored = await asyncio.to_thread(disk.read_tasks)
         boot_id = await asyncio.to_thread(disk.boot_id)
-        self._is_reboot = bool(found.boot_id) and found.boot_id != boot_id
+        self._has_host_rebooted = bool(stored.boot_id) and stored.boot_id != boot_id
         self.assigned = await asyncio.to_thread(disk.read_assignment)
         if self.assigned is not None:
             self.cluster_id = self.assigned.assignment.cluster_id
             self.tasks.set_rules(self.assigned)
-        self.tasks.load(found.states, found.orphans, boot_id)
-        if self._is_reboot:
-            self._outage.note_reboot()
+        self.tasks.load(stored.states, stored.orphans, boot_id)
+        if self._has_host_rebooted:
+            self._outage_monitor.note_reboot()
         await self.singletons.load()
         for problem in disk.take_problems():
             self._parts.log.warning("unreadable file set aside", error=problem)
@@ -210,20 +210,20 @@ class Agent:
         """Set the cluster that the node belongs to."""
         assert self.cluster_id in (None, cluster_id), (self.cluster_id, cluster_id)
         self.cluster_id = cluster_id
-        self._joined.send()
+        self._cluster_joined.send()
 
     # ---- assignments from the leader -------------------------------------------------------------
 
     def new_stream(self) -> None:
         """Forget the specs that the previous stream carried."""
-        self._specs_ahead.clear()
+        self._cached_specs.clear()
 
     def hold_specs(self, entries: Iterable[TaskSpecEntry]) -> None:
         """Keep specs of this stream: the leader sends each only once on a stream."""
         for entry in entries:
-            self._specs_ahead[(entry.service, entry.service_revision)] = entry
-        while len(self._specs_ahead) > _SPECS_AHEAD_MAX:  # the next stream sends the oldest again
-            del self._specs_ahead[next(iter(self._specs_ahead))]
+            self._cached_specs[(entry.service, entry.service_revision)] = entry
+        while len(self._cached_specs) > _CACHED_SPECS_MAX:  # the next stream sends the oldest again
+            del self._cached_specs[next(iter(self._cached_specs))]
 
     async def take(
         self, assignment: Assignment, projects: Iterable[ProjectParts]
@@ -234,18 +234,18 @@ class Agent:
             DrayError: It cannot be written to the disk; the previous one stays in force.
         """
         cluster_id = self.cluster_id or assignment.cluster_id
-        held = AssignmentContext(
-            cluster_id, self._settings.node_id, self.assigned, tuple(self._specs_ahead.values())
+        context = AssignmentContext(
+            cluster_id, self._settings.node_id, self.assigned, tuple(self._cached_specs.values())
         )
-        answer = accept(held, assignment, projects)
+        result = accept(context, assignment, projects)
         self.hold_specs(assignment.specs)
-        if isinstance(answer, RejectedAssignment):
-            return answer
-        await self._begin(answer)
-        self._confirm()
+        if isinstance(result, RejectedAssignment):
+            return result
+        await self._store_and_apply_assignment(result)
+        self._mark_assignment_confirmed()
         return None
 
-    async def _begin(self, assigned: AssignedTasks) -> None:
+    async def _store_and_apply_assignment(self, assigned: AssignedTasks) -> None:
         before = self.assigned
         self.tasks.set_rules(assigned)
         change = diff_assignment(assigned, before, self.tasks.states, self.tasks.orphans)
@@ -254,7 +254,7 @@ class Agent:
             self.tasks.changed.send()
             await (
                 self.tasks.wait_flushed()
-            )  # before the assignment is: it would stop them otherwise
+            )  # before the assignment is written, which would stop them otherwise
         if before != assigned:
             await asyncio.to_thread(self._parts.disk.write_assignment, assigned)
         self.assigned = assigned
@@ -263,7 +263,7 @@ class Agent:
         self.tasks.orphans = frozenset(change.orphans)
         for task in change.start:
             self.tasks.add(TaskState(task.task_id, task.slot, since_unix_s=self._clock.unix_s()))
-            self._spawn(task.task_id)
+            self._start_runner(task.task_id)
         for task_id in change.stop:
             if task_id in self.tasks.states:
                 self.tasks.apply(task_id, Wanted(False))
@@ -283,8 +283,8 @@ class Agent:
                 self._wake(task_id)
         self.tasks.changed.send()
 
-    def _confirm(self) -> None:
-        self._confirmed.set()
+    def _mark_assignment_confirmed(self) -> None:
+        self._assignment_confirmed.set()
         self._may_start_from_disk.set()
 
     async def remove_orphans(self, task_ids: Iterable[TaskId]) -> None:
@@ -303,13 +303,13 @@ class Agent:
         Raises:
             DrayError: Some do not stop, or the state cannot be written to the disk.
         """
-        self._is_ending = True
+        self._is_shutting_down = True
         await end_all(self.tasks, lambda state: self.work(state).entry, self._wake)
 
     # ---- called by the runners of tasks ----------------------------------------------------------
 
     def work(self, state: TaskState) -> AttemptSpec:
-        """Return what a task's newest attempt runs."""
+        """Return the spec of a task's newest attempt."""
         assert self.cluster_id is not None
         name, node_id = self._settings.node_name, self._settings.node_id
         if self.assigned is not None:
@@ -330,17 +330,17 @@ class Agent:
         return self.assigned is None or task_id in self.assigned.tasks
 
     async def may_start(self, task_id: TaskId) -> None:
-        """Wait until an attempt of a task may start; the task's reason says what it waits for."""
+        """Wait until an attempt of a task may start; its reason says what it is waiting for."""
         while self.assigned is None or task_id not in self.assigned.tasks:
             number = self.tasks.changed.number
             self.tasks.note(task_id, "waits for the configuration of its service")
             await self.tasks.changed.wait(number)
         entry = self.work(self.tasks.states[task_id]).entry
         needs_leader = entry.is_job or entry.singleton
-        gate = self._confirmed if needs_leader else self._may_start_from_disk
+        gate = self._assignment_confirmed if needs_leader else self._may_start_from_disk
         if not gate.is_set():
-            limit = "" if needs_leader else f" up to {self._settings.restart_wait_s:g} s"
-            self.tasks.note(task_id, f"waits{limit} for the leader")
+            timeout_text = "" if needs_leader else f" up to {self._settings.restart_wait_s:g} s"
+            self.tasks.note(task_id, f"waits{timeout_text} for the leader")
             await gate.wait()
         if entry.singleton:
             await self.singletons.may_start(self.tasks.states[task_id])
@@ -351,7 +351,7 @@ class Agent:
             reason = find_unmet_dependency(
                 dependencies, state.slot.project, self.tasks.by_service()
             )
-            if self._is_ending:
+            if self._is_shutting_down:
                 reason = "waits for the machine to restart"
             if not reason:
                 return
@@ -374,8 +374,10 @@ class Agent:
     def attempt_ended(self, state: TaskState, event: Event | None = None) -> None:
         """Determine and report why an attempt ended, while the next one starts."""
         self.tasks.hold(state)
-        if self._group is not None:
-            self._group.create_task(self._report_exit(state, event), name=f"end of {state.task_id}")
+        if self._task_group is not None:
+            self._task_group.create_task(
+                self._report_exit(state, event), name=f"end of {state.task_id}"
+            )
 
     async def _report_exit(self, state: TaskState, event: Event | None) -> None:
         reason = state.reason
@@ -385,8 +387,8 @@ class Agent:
         await self._clock.sleep(END_TOLD_S)
         self.tasks.release(state)
         with contextlib.suppress(DrayError):  # the attempt after the next one tries again
-            following = replace(self.work(state), attempt=state.attempt + 1)
-            await self._steps.remove_outdated(following)
+            next_attempt = replace(self.work(state), attempt=state.attempt + 1)
+            await self._steps.remove_outdated(next_attempt)
 
     def container_of(self, service: ServiceKey) -> str | None:
         """Return the container id of a running task of a service; None: there is none here."""
@@ -419,24 +421,24 @@ class Agent:
             Whether the service has another ready endpoint.
         """
         discovery = self._parts.discovery
-        self._publish()
+        self._publish_endpoints()
         await discovery.withdrawn(service)
         if not has_ready(discovery.view().endpoints(service)):
             return False
-        await self._clock.sleep(_CLIENT_CACHE_S)
+        await self._clock.sleep(_CLIENT_DNS_CACHE_S)
         return True
 
     def process_ended(self, container_id: str, *, may_return: bool) -> None:
-        """Publish a container's end at once; the engine reports it later.
+        """Publish a container's exit immediately; the engine reports it later.
 
         Args:
             container_id: The container.
             may_return: It may start again at once, so clients without another endpoint wait for it.
         """
-        self._ended[container_id] = may_return
-        if may_return:  # of the others only the exit code tells whether they have failed
-            self._outage.note_exit(container_id)
-        self._publish()
+        self._may_restart_by_exited_id[container_id] = may_return
+        if may_return:  # for the others, only the exit code shows whether they failed
+            self._outage_monitor.note_exit(container_id)
+        self._publish_endpoints()
 
     # ---- running ---------------------------------------------------------------------------------
 
@@ -444,33 +446,33 @@ class Agent:
         """Adopt running containers, then run all tasks. May be called again after a failure."""
         number = 0
         while self.cluster_id is None:
-            number = await self._joined.wait(number)
+            number = await self._cluster_joined.wait(number)
         self._runners.clear()
         self.tasks.release_all()
         async with asyncio.TaskGroup() as group:
             group.create_task(self.tasks.run(), name="store tasks")
             group.create_task(self.singletons.run(), name="singletons")
-            group.create_task(self._outage.run(), name="engine outage")
-            stored = group.create_task(self._publish_stored(), name="stored endpoints")
-            await self._adopt()
+            group.create_task(self._outage_monitor.run(), name="engine outage")
+            stored = group.create_task(self._publish_stored_endpoints(), name="stored endpoints")
+            await self._adopt_containers()
             stored.cancel()
-            self._is_adopted = True
+            self._has_adopted_containers = True
             await self.singletons.claim_running()
-            self._group = group
+            self._task_group = group
             try:
                 for task_id, state in self.tasks.states.items():
-                    self._spawn(task_id)
+                    self._start_runner(task_id)
                     if state.is_ended and state.next_attempt_unix_s:  # while no daemon ran
                         self.attempt_ended(state)
-                group.create_task(self._follow_events(), name="events")
-                group.create_task(self._publish_changes(), name="publication")
-                group.create_task(self._resync(), name="resync")
+                group.create_task(self._follow_engine_events(), name="events")
+                group.create_task(self._publish_endpoints_on_change(), name="publication")
+                group.create_task(self._resync_periodically(), name="resync")
                 group.create_task(self._allow_start_from_disk(), name="restart wait")
                 group.create_task(self._make_scale_to_zero().run(), name="sleeping")
                 group.create_task(self.removals.run(self.cluster_id), name="volumes")
                 await asyncio.get_running_loop().create_future()
             finally:
-                self._group = None
+                self._task_group = None
 
     def _make_scale_to_zero(self) -> ScaleToZero:
         """Create the controller that scales idle containers to zero."""
@@ -493,12 +495,12 @@ class Agent:
         await self._clock.sleep(self._settings.restart_wait_s)
         self._may_start_from_disk.set()
 
-    def _spawn(self, task_id: TaskId) -> None:
-        if self._group is None or task_id in self._runners:
+    def _start_runner(self, task_id: TaskId) -> None:
+        if self._task_group is None or task_id in self._runners:
             return
         runner = TaskRunner(task_id, self.tasks, self._steps, self, self._clock)
         self._runners[task_id] = runner
-        self._group.create_task(self._run_task(runner), name=f"task {task_id}")
+        self._task_group.create_task(self._run_task(runner), name=f"task {task_id}")
 
     async def _run_task(self, runner: TaskRunner) -> None:
         try:
@@ -510,11 +512,11 @@ class Agent:
         if task_id in self._runners:
             self._runners[task_id].wake()
 
-    async def _adopt(self) -> None:
+    async def _adopt_containers(self) -> None:
         """Bring the tasks' states up to date with the engine's containers."""
         assert self.cluster_id is not None
         running = await self._call_with_retry(self._parts.runtime.running)
-        unchanged = self._list_unchanged(running)
+        unchanged = self._list_unchanged_container_ids(running)
         others = partial(self._parts.runtime.containers, but=unchanged)
         newest = newest_containers(
             self._filter_task_containers(await self._call_with_retry(others)), self.tasks.states
@@ -524,7 +526,9 @@ class Agent:
             known = self.tasks.states.get(task_id)
             container = newest.get(task_id)
             state: TaskState | None
-            is_same = known is not None and known.container_id in unchanged | self._ignored
+            is_same = (
+                known is not None and known.container_id in unchanged | self._ignored_container_ids
+            )
             if known is not None and is_same and not is_newer(container, known):
                 state = rebase_monotonic_times(known, now)
             else:
@@ -533,19 +537,19 @@ class Agent:
                     container,
                     self.tasks.rules(task_id),
                     now,
-                    is_reboot=self._is_reboot,
+                    is_reboot=self._has_host_rebooted,
                     has_lapsed=self.singletons.has_lapsed(task_id),
                 )
             assert state is not None, task_id
             if known is None:
-                self._add_unknown(state)
+                self._add_unstored_task(state)
             else:
                 self.tasks.put(state)
             if state.state is AttemptState.RUNNING:
-                self._outage.clear(state.container_id)
+                self._outage_monitor.clear(state.container_id)
             if state.address and state.container_id:
                 await self._parts.network.adopt(task_id, state.address, state.address6)
-        self._is_reboot = False
+        self._has_host_rebooted = False
         await self._parts.contents.keep_only(frozenset(self.tasks.states))
         count = sum(bool(state.container_id) for state in self.tasks.states.values())
         self._parts.log.info("containers adopted", count=count)
@@ -553,19 +557,19 @@ class Agent:
     def _filter_task_containers(self, containers: Iterable[Container]) -> list[Container]:
         """Return the containers that belong to tasks; log each of the others once."""
         known = {state.container_id for state in self.tasks.states.values()}
-        found = []
+        task_containers = []
         for container in containers:
             reason = foreign_reason(container, known)
             if not reason:
-                found.append(container)
-            elif container.container_id not in self._ignored:
-                self._ignored.add(container.container_id)
+                task_containers.append(container)
+            elif container.container_id not in self._ignored_container_ids:
+                self._ignored_container_ids.add(container.container_id)
                 self._parts.log.warning(
                     "container ignored", container=container.name, reason=reason
                 )
-        return found
+        return task_containers
 
-    def _list_unchanged(self, running: Mapping[str, Health]) -> frozenset[str]:
+    def _list_unchanged_container_ids(self, running: Mapping[str, Health]) -> frozenset[str]:
         """Return the containers that run with the health that their tasks' states have."""
         return frozenset(
             state.container_id
@@ -575,19 +579,19 @@ class Agent:
             and state.container_id not in self.tasks.paused
         )
 
-    def _add_unknown(self, state: TaskState) -> None:
+    def _add_unstored_task(self, state: TaskState) -> None:
         """Add a task that was not stored; one that is not assigned is an orphan."""
         self.tasks.add(state)
         if self.assigned is None or not self.is_listed(state.task_id):
             self.tasks.orphans |= {state.task_id}
 
-    async def _call_with_retry(self, ask: Callable[[ClusterId], Awaitable[_T]]) -> _T:
+    async def _call_with_retry(self, call: Callable[[ClusterId], Awaitable[_T]]) -> _T:
         """Call the engine, retrying with backoff while it is unreachable."""
         assert self.cluster_id is not None
         delay_s = 0.2
         while True:
             try:
-                return await ask(self.cluster_id)
+                return await call(self.cluster_id)
             except (Unavailable, DeadlineExceeded) as error:
                 self._parts.log.warning("docker is unreachable", error=str(error))
             await self._clock.sleep(delay_s)
@@ -595,41 +599,46 @@ class Agent:
 
     # ---- events of the engine --------------------------------------------------------------------
 
-    async def _follow_events(self) -> None:
+    async def _follow_engine_events(self) -> None:
         while True:
             try:
                 async with self._parts.runtime.events() as events:
                     await self._check_all()
                     async for event in events:
-                        await self._handle(event)
+                        await self._handle_engine_event(event)
                 return  # the runtime was closed
             except (Unavailable, DeadlineExceeded):
                 await self._clock.sleep(ENGINE_RETRY_S)
 
-    async def _handle(self, event: RuntimeEvent) -> None:
+    async def _handle_engine_event(self, event: RuntimeEvent) -> None:
         try:
             if event.kind is RuntimeEventKind.RECONNECTED:
                 await self._check_all()
-            elif event.kind is RuntimeEventKind.STARTED and event.container_id in self._ended:
-                del self._ended[event.container_id]  # a user ran `docker restart`
-                self._outage.clear(event.container_id)
+            elif (
+                event.kind is RuntimeEventKind.STARTED
+                and event.container_id in self._may_restart_by_exited_id
+            ):
+                del self._may_restart_by_exited_id[
+                    event.container_id
+                ]  # a user ran `docker restart`
+                self._outage_monitor.clear(event.container_id)
                 self.tasks.changed.send()
                 if event.identity is not None:
                     self._wake(event.identity.task_id)  # its next container is not needed
             elif event.kind is RuntimeEventKind.HEALTH:
-                found = await self._parts.runtime.inspect(event.container_id)
-                if found is not None:
-                    self._observe_health(found)
+                container = await self._parts.runtime.inspect(event.container_id)
+                if container is not None:
+                    self._apply_container_health(container)
             elif event.kind is RuntimeEventKind.PAUSE_CHANGED:
-                found = await self._parts.runtime.inspect(event.container_id)
-                is_paused = found is not None and found.state is ContainerState.PAUSED
+                container = await self._parts.runtime.inspect(event.container_id)
+                is_paused = container is not None and container.state is ContainerState.PAUSED
                 self.tasks.set_paused(event.container_id, is_paused=is_paused)
         except (Unavailable, DeadlineExceeded):
             return  # RECONNECTED follows
         except PeerMisbehaved as error:
             self._parts.log.warning("event ignored", error=str(error))
 
-    def _observe_health(self, container: Container) -> None:
+    def _apply_container_health(self, container: Container) -> None:
         if container.identity is None:
             return
         state = self.tasks.states.get(container.identity.task_id)
@@ -659,37 +668,37 @@ class Agent:
         """Update the health of all tasks, and remove containers of outdated attempts."""
         assert self.cluster_id is not None
         running = await self._parts.runtime.running(self.cluster_id)
-        for container_id in self._ended.keys() & running.keys():
+        for container_id in self._may_restart_by_exited_id.keys() & running.keys():
             if await self._was_restarted(container_id):
-                self._ended.pop(container_id, None)
-                self._outage.clear(container_id)
+                self._may_restart_by_exited_id.pop(container_id, None)
+                self._outage_monitor.clear(container_id)
                 self.tasks.changed.send()
         others = await self._parts.runtime.containers(
-            self.cluster_id, but=self._list_unchanged(running)
+            self.cluster_id, but=self._list_unchanged_container_ids(running)
         )
         for container in self._filter_task_containers(others):
-            self._observe_health(container)
+            self._apply_container_health(container)
             is_paused = container.state is ContainerState.PAUSED
             self.tasks.set_paused(container.container_id, is_paused=is_paused)
             identity = container.identity
             assert identity is not None, container
-            kept = self.tasks.states.get(identity.task_id)
-            if kept is None or identity.attempt >= kept.attempt:
+            state = self.tasks.states.get(identity.task_id)
+            if state is None or identity.attempt >= state.attempt:
                 continue
-            if identity.attempt < kept.attempt - 1:
+            if identity.attempt < state.attempt - 1:
                 await self._parts.runtime.remove(container.container_id)
             elif container.state is ContainerState.RUNNING:  # by `docker start`, after its end
                 await self._parts.runtime.stop(container.container_id, signal="", grace_s=0.0)
 
-    async def _resync(self) -> None:
+    async def _resync_periodically(self) -> None:
         while True:
             await self._clock.sleep(RESYNC_EVERY_S)
             try:
-                await self._compare()
+                await self._reconcile_if_drifted()
             except (Unavailable, DeadlineExceeded) as error:
                 self._parts.log.warning("docker is unreachable", error=str(error))
 
-    async def _compare(self) -> None:
+    async def _reconcile_if_drifted(self) -> None:
         """Compare the engine's list with the tasks' states; inspect only where they differ."""
         assert self.cluster_id is not None
         before = self.tasks.states.values()
@@ -697,47 +706,51 @@ class Agent:
         running = await self._parts.runtime.running(self.cluster_id)
         for container_id in known.keys() - running.keys():
             self._wake(known[container_id].task_id)  # its runner inspects the container again
-        is_news = (
-            running.keys() - known.keys() - self._ignored
-            or running.keys() & (self._ended.keys() | self.tasks.paused)
+        has_drifted = (
+            running.keys() - known.keys() - self._ignored_container_ids
+            or running.keys() & (self._may_restart_by_exited_id.keys() | self.tasks.paused)
             or any(
                 task.health is not running.get(container_id, task.health)
                 for container_id, task in known.items()
             )
         )
-        if is_news:
+        if has_drifted:
             await self._check_all()
 
     # ---- publication of endpoints ----------------------------------------------------------------
 
-    async def _publish_changes(self) -> None:
+    async def _publish_endpoints_on_change(self) -> None:
         number = -1
         while True:
             await self.tasks.changed.wait(number)
             await self._clock.sleep(_PUBLISH_DEBOUNCE_S)
             number = self.tasks.changed.number
-            self._publish()
+            self._publish_endpoints()
 
-    async def _publish_stored(self) -> None:
+    async def _publish_stored_endpoints(self) -> None:
         """Publish the stored tasks if the engine is slow, so that their connections survive."""
         await self._clock.sleep(ADOPTION_WAIT_S)
-        self._publish()
+        self._publish_endpoints()
 
-    def _publish(self) -> None:
+    def _publish_endpoints(self) -> None:
         self.has_published.set()
         if self.assigned is None:
             return
         states = tuple(self.tasks.states.values())
         known = {state.container_id for state in states}
-        self._ended = {
-            ended_id: returns for ended_id, returns in self._ended.items() if ended_id in known
+        self._may_restart_by_exited_id = {
+            ended_id: may_restart
+            for ended_id, may_restart in self._may_restart_by_exited_id.items()
+            if ended_id in known
         }
         serving = tuple(
-            seen for state in states if (seen := self._state_for_peers(state)) is not None
+            peer_state
+            for state in states
+            if (peer_state := self._state_for_peers(state)) is not None
         )
-        if self.assigned is self._published and serving == self._serving:
+        if self.assigned is self._published_assignment and serving == self._published_states:
             return
-        self._published, self._serving = self.assigned, serving
+        self._published_assignment, self._published_states = self.assigned, serving
         facts = service_facts(self.assigned, serving, self._settings.address)
         discovery = self._parts.discovery
         for service in self._published_facts.keys() - facts.keys():
@@ -750,21 +763,24 @@ class Agent:
 
     def _state_for_peers(self, state: TaskState) -> TaskState | None:
         """Return a task as peers see it; None: it has no endpoint."""
-        if not self._is_adopted:  # it may have ended while no daemon ran: a last resort
-            may_run = is_served(state) and not self._is_reboot
+        if not self._has_adopted_containers:  # it may have ended while no daemon ran: a last resort
+            may_run = is_served(state) and not self._has_host_rebooted
             return replace(state, health=Health.STARTING) if may_run else None
         if not is_served(state):
             return state if is_restarting_soon(state) else None
-        if state.container_id not in self._ended:
+        if state.container_id not in self._may_restart_by_exited_id:
             is_paused = state.container_id in self.tasks.paused
             return replace(state, health=Health.STARTING) if is_paused else state
-        returns = self._ended[state.container_id] and state.state is AttemptState.RUNNING
-        return replace(state, health=Health.STARTING) if returns else None
+        will_restart = (
+            self._may_restart_by_exited_id[state.container_id]
+            and state.state is AttemptState.RUNNING
+        )
+        return replace(state, health=Health.STARTING) if will_restart else None
 
     def begin(self, step: Coroutine[None, None, Event | None]) -> asyncio.Task[Event | None]:
         """Run a step in the background."""
-        assert self._group is not None, "a task runs"
-        return self._group.create_task(step, name="ahead")
+        assert self._task_group is not None, "a task runs"
+        return self._task_group.create_task(step, name="ahead")
 
     @property
     def container_ids(self) -> Mapping[TaskId, str]:

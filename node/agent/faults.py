@@ -22,26 +22,26 @@ class Faults:
         """Start without faults."""
         self._clock = clock
         self._log = log
-        self._by_part: dict[str, dict[FaultKind, Fault]] = {}
+        self._faults_by_component: dict[str, dict[FaultKind, Fault]] = {}
         self.changed = Signal()
 
     def all(self) -> tuple[Fault, ...]:
         """Return all faults, at most one of each kind, sorted by kind. Any thread may call it."""
         by_kind: dict[FaultKind, Fault] = {}
-        for faults in tuple(self._by_part.values()):
+        for faults in tuple(self._faults_by_component.values()):
             for kind, fault in faults.items():
                 by_kind.setdefault(kind, fault)
         return tuple(by_kind[kind] for kind in sorted(by_kind, key=lambda kind: kind.value))
 
     def tell(self, part: str, messages: dict[FaultKind, str]) -> None:
         """Replace the faults of one component; new ones start now."""
-        before = self._by_part.get(part, {})
+        before = self._faults_by_component.get(part, {})
         unix_s = self._clock.unix_s()
         after = {
             kind: Fault(kind, before[kind].since_unix_s if kind in before else unix_s, message)
             for kind, message in messages.items()
         }
-        self._put(part, before, after)
+        self._store_and_log_changes(part, before, after)
 
     def replace_faults(self, part: str, faults: Iterable[Fault]) -> None:
         """Replace the faults of one component with ones that already have a start time.
@@ -54,15 +54,15 @@ class Faults:
             text = fault.message if known is fault else f"{known.message}; {fault.message}"
             since_unix_s = min(known.since_unix_s, fault.since_unix_s)
             after[fault.kind] = Fault(fault.kind, since_unix_s, text[:MESSAGE_CHARS_MAX])
-        self._put(part, self._by_part.get(part, {}), after)
+        self._store_and_log_changes(part, self._faults_by_component.get(part, {}), after)
 
-    def _put(
-        self, part: str, before: dict[FaultKind, Fault], after: dict[FaultKind, Fault]
+    def _store_and_log_changes(
+        self, component: str, before: dict[FaultKind, Fault], after: dict[FaultKind, Fault]
     ) -> None:
         for kind in after.keys() - before.keys():
             self._log.warning("fault", reason=kind.name.lower(), error=after[kind].message)
         for kind in before.keys() - after.keys():
             self._log.info("fault cleared", reason=kind.name.lower())
-        self._by_part[part] = after
+        self._faults_by_component[component] = after
         if after != before:
             self.changed.send()

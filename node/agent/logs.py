@@ -42,14 +42,19 @@ RETRY_S: Final = 0.5
 READER_DRAIN_TIMEOUT_S: Final = 10.0  # how long an ended container stays for readers of its logs
 RUN_IDLE_S: Final = 30.0  # a job run's container stays until its readers stall for this long
 RUN_DRAIN_TIMEOUT_S: Final = 600.0  # but no longer than this
-_NANOSECONDS: Final = 1_000_000_000
-_STREAMS: Final = {LogStream.STDOUT: LineStream.STDOUT, LogStream.STDERR: LineStream.STDERR}
+_NS_PER_S: Final = 1_000_000_000
+_LINE_STREAM_BY_LOG_STREAM: Final = {
+    LogStream.STDOUT: LineStream.STDOUT,
+    LogStream.STDERR: LineStream.STDERR,
+}
 
-_TOO_MANY: Final = f"more than {SOURCES_MAX} containers: this one's logs are not followed"
+_TOO_MANY_CONTAINERS_NOTICE: Final = (
+    f"more than {SOURCES_MAX} containers: this one's logs are not followed"
+)
 
 
 @dataclass(frozen=True, slots=True)
-class _Source:
+class _LogSource:
     """A container whose logs are read; `kept` is its retained log if it was removed."""
 
     container_id: str
@@ -65,7 +70,7 @@ class _Source:
             self.slot,
             self.attempt,
             chunk.unix_ns,
-            _STREAMS[chunk.stream],
+            _LINE_STREAM_BY_LOG_STREAM[chunk.stream],
             chunk.data,
             chunk.partial,
         )
@@ -88,54 +93,54 @@ class LogReaderCounts:
         """Start without readers."""
         self.within_s = READER_DRAIN_TIMEOUT_S
         self.run_idle_s = RUN_IDLE_S
-        self._readers: Counter[str] = Counter()
-        self._run_lines: dict[str, int] = {}  # lines read so far, of containers of runs
+        self._readers_by_container: Counter[str] = Counter()
+        self._job_lines_read: dict[str, int] = {}  # lines read so far, of containers of runs
         self._changed = Signal()
 
     @contextlib.contextmanager
     def reading(self, container_id: str, *, is_run: bool = False) -> Iterator[None]:
         """Count a reader of a container while the block runs."""
-        self._readers[container_id] += 1
+        self._readers_by_container[container_id] += 1
         if is_run:
-            self._run_lines.setdefault(container_id, 0)
+            self._job_lines_read.setdefault(container_id, 0)
         try:
             yield
         finally:
-            self._readers[container_id] -= 1
-            if not self._readers[container_id]:
-                del self._readers[container_id]
-                self._run_lines.pop(container_id, None)
+            self._readers_by_container[container_id] -= 1
+            if not self._readers_by_container[container_id]:
+                del self._readers_by_container[container_id]
+                self._job_lines_read.pop(container_id, None)
             self._changed.send()
 
     def count_line(self, container_id: str) -> None:
         """Record that a reader has made progress."""
-        if container_id in self._run_lines:
-            self._run_lines[container_id] += 1
+        if container_id in self._job_lines_read:
+            self._job_lines_read[container_id] += 1
 
     async def read_out(self, container_id: str) -> None:
         """Wait until an ended container has no readers, for at most `within_s`.
 
         The output of a run is its result, so its readers are waited for while they make progress.
         """
-        if container_id not in self._run_lines:
+        if container_id not in self._job_lines_read:
             await self._wait_for_readers(container_id, self.within_s)
             return
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RUN_DRAIN_TIMEOUT_S):
                 seen = -1
-                while (lines := self._run_lines.get(container_id, seen)) != seen:
+                while (lines := self._job_lines_read.get(container_id, seen)) != seen:
                     seen = lines
                     await self._wait_for_readers(container_id, self.run_idle_s)
 
     async def _wait_for_readers(self, container_id: str, timeout_s: float) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while container_id in self._readers:
+                while container_id in self._readers_by_container:
                     await self._changed.wait(self._changed.number)
 
 
 class LogReader:
-    """Answers one log query on one node."""
+    """Serves one log query on one node."""
 
     def __init__(
         self,
@@ -148,7 +153,7 @@ class LogReader:
         outputs: JobLogStore | None = None,
     ) -> None:
         """Prepare the query; nothing is read yet."""
-        self._outputs = outputs
+        self._job_logs = outputs
         self._reader_counts = followed
         self._query = query
         self._cluster_id = cluster_id
@@ -157,17 +162,17 @@ class LogReader:
         self._clock = clock
         # By container: the time of the last line read, and how many lines with that time were read
         # (the parts of a long line have the same time).
-        self._read_to: dict[str, tuple[int, int]] = {}
-        self._resume_from = {
+        self._position_by_container: dict[str, tuple[int, int]] = {}
+        self._resume_positions = {
             (position.task_id, position.attempt): (position.unix_ns, position.lines)
             for position in query.read_to
         }
-        self._following: dict[str, asyncio.Task[None]] = {}
-        self._holds = contextlib.ExitStack()  # keeps containers until they are followed
-        self._tail = None if query.tail is None else min(query.tail, TAIL_MAX)
+        self._follow_tasks: dict[str, asyncio.Task[None]] = {}
+        self._reader_holds = contextlib.ExitStack()  # keeps containers until they are followed
+        self._tail_lines = None if query.tail is None else min(query.tail, TAIL_MAX)
         since, until = query.since_unix_s, query.until_unix_s
-        self._since_ns = None if since is None else int(since * _NANOSECONDS) - 1
-        self._until_ns = None if until is None else int(until * _NANOSECONDS)
+        self._since_ns = None if since is None else int(since * _NS_PER_S) - 1
+        self._until_ns = None if until is None else int(until * _NS_PER_S)
 
     async def items(self) -> AsyncGenerator[LogLine | LogNotice, None]:
         """Yield lines, and notices about containers whose logs cannot be read.
@@ -176,23 +181,23 @@ class LogReader:
             Unavailable: The engine is unreachable, and the query does not follow.
         """
         sources = await self._sources()
-        with self._holds:
+        with self._reader_holds:
             for source in sources:
                 if job_of_run(source.slot.service):
-                    self._holds.enter_context(self._count_reader(source))
+                    self._reader_holds.enter_context(self._register_reader(source))
             async with contextlib.aclosing(self._merge_existing_lines(sources)) as merged:
                 async for item in merged:
                     yield item
             if self._query.follow:
-                async with contextlib.aclosing(self._follow_new()) as followed:
+                async with contextlib.aclosing(self._follow_new_lines()) as followed:
                     async for item in followed:
                         yield item
 
-    def _count_reader(self, source: _Source) -> contextlib.AbstractContextManager[None]:
+    def _register_reader(self, source: _LogSource) -> contextlib.AbstractContextManager[None]:
         is_run = bool(job_of_run(source.slot.service))
         return self._reader_counts.reading(source.container_id, is_run=is_run)
 
-    async def _sources(self) -> tuple[_Source, ...]:
+    async def _sources(self) -> tuple[_LogSource, ...]:
         """Return the containers that the query covers, including those of earlier attempts."""
         sources = []
         states = self._tasks.states.values()
@@ -204,24 +209,24 @@ class LogReader:
             state = self._tasks.states.get(identity.task_id)
             if state is not None and query_covers(self._query, state.slot):
                 sources.append(
-                    _Source(
+                    _LogSource(
                         container.container_id, identity.task_id, identity.slot, identity.attempt
                     )
                 )
-        sources += await self._list_retained(
+        sources += await self._list_retained_sources(
             {(source.task_id, source.attempt) for source in sources}
         )
         return tuple(
             sorted(sources, key=lambda source: (source.slot, source.attempt))[:SOURCES_MAX]
         )
 
-    async def _list_retained(self, existing: set[tuple[TaskId, int]]) -> list[_Source]:
+    async def _list_retained_sources(self, existing: set[tuple[TaskId, int]]) -> list[_LogSource]:
         """Return the retained logs of the named services, except for existing containers."""
-        if self._outputs is None or not self._query.services:
+        if self._job_logs is None or not self._query.services:
             return []
         return [
-            _Source(output.path.name, output.task_id, output.slot, output.attempt, output)
-            for output in await self._outputs.found()
+            _LogSource(output.path.name, output.task_id, output.slot, output.attempt, output)
+            for output in await self._job_logs.found()
             if query_covers(self._query, output.slot)
             and (output.task_id, output.attempt) not in existing
             and output.written_unix_s >= self._query.kept_since_unix_s
@@ -230,19 +235,23 @@ class LogReader:
     # ---- existing lines --------------------------------------------------------------------------
 
     async def _merge_existing_lines(
-        self, sources: tuple[_Source, ...]
+        self, sources: tuple[_LogSource, ...]
     ) -> AsyncGenerator[LogLine | LogNotice, None]:
         """Yield the existing lines of all containers, in time order."""
-        now_ns = int(self._clock.unix_s() * _NANOSECONDS)
+        now_ns = int(self._clock.unix_s() * _NS_PER_S)
         async with contextlib.AsyncExitStack() as stack:
             heads: list[tuple[int, int, LogChunk, AsyncIterator[LogChunk]]] = []
             for number, source in enumerate(sources):
                 if self._query.tail == 0:  # only new lines
                     key = (source.task_id, source.attempt)
-                    self._read_to[source.container_id] = self._resume_from.get(key, (now_ns, 0))
+                    self._position_by_container[source.container_id] = self._resume_positions.get(
+                        key, (now_ns, 0)
+                    )
                     continue
                 try:
-                    chunks = await stack.enter_async_context(self._open_unread(source, self._tail))
+                    chunks = await stack.enter_async_context(
+                        self._open_unread_log(source, self._tail_lines)
+                    )
                 except FailedPrecondition as error:
                     yield LogNotice(source.task_id, message=str(error))
                     continue
@@ -253,69 +262,69 @@ class LogReader:
                 _, number, chunk, chunks = heapq.heappop(heads)
                 self._advance_position(sources[number], chunk)
                 yield sources[number].line(chunk)
-                following = await anext(chunks, None)
-                if following is not None:
-                    heapq.heappush(heads, (following.unix_ns, number, following, chunks))
+                next_chunk = await anext(chunks, None)
+                if next_chunk is not None:
+                    heapq.heappush(heads, (next_chunk.unix_ns, number, next_chunk, chunks))
 
     @contextlib.asynccontextmanager
-    async def _open_unread(
-        self, source: _Source, tail: int | None = None, *, follow: bool = False
+    async def _open_unread_log(
+        self, source: _LogSource, tail: int | None = None, *, follow: bool = False
     ) -> AsyncIterator[AsyncIterator[LogChunk]]:
         """Open a container's logs after the lines read before, on this or an earlier stream."""
-        at_ns, lines = self._read_position(source)
+        at_ns, lines = self._get_read_position(source)
         query = ContainerLogs(
             follow=follow,
-            # Lines with the last one's time are sent again; `_skip_seen` drops those read before.
+            # Lines with the last one's time are resent; `_skip_read_lines` drops those read.
             since_unix_ns=(at_ns - 1 if lines else at_ns) if at_ns else self._since_ns,
             until_unix_ns=self._until_ns,
             tail_lines=None if at_ns else tail,
         )
         async with (
-            self._open(source, query) as chunks,
-            contextlib.aclosing(_skip_seen(chunks, at_ns, lines)) as rest,
+            self._open_log(source, query) as chunks,
+            contextlib.aclosing(_skip_read_lines(chunks, at_ns, lines)) as rest,
         ):
             yield rest
 
-    def _open(
-        self, source: _Source, query: ContainerLogs
+    def _open_log(
+        self, source: _LogSource, query: ContainerLogs
     ) -> contextlib.AbstractAsyncContextManager[AsyncIterator[LogChunk]]:
-        if source.kept is None or self._outputs is None:
+        if source.kept is None or self._job_logs is None:
             return self._runtime.logs(source.container_id, query)
-        return contextlib.aclosing(self._outputs.logs(source.kept, query))
+        return contextlib.aclosing(self._job_logs.logs(source.kept, query))
 
-    def _read_position(self, source: _Source) -> tuple[int, int]:
+    def _get_read_position(self, source: _LogSource) -> tuple[int, int]:
         """Return the time of the last line read, and how many lines with that time were read."""
-        earlier = self._resume_from.get((source.task_id, source.attempt), (0, 0))
-        return self._read_to.setdefault(source.container_id, earlier)
+        earlier = self._resume_positions.get((source.task_id, source.attempt), (0, 0))
+        return self._position_by_container.setdefault(source.container_id, earlier)
 
-    def _advance_position(self, source: _Source, chunk: LogChunk) -> None:
+    def _advance_position(self, source: _LogSource, chunk: LogChunk) -> None:
         """Record how far a container was read."""
         self._reader_counts.count_line(source.container_id)
-        at_ns, count = self._read_to.get(source.container_id, (0, 0))
+        at_ns, count = self._position_by_container.get(source.container_id, (0, 0))
         if chunk.unix_ns > at_ns:
-            self._read_to[source.container_id] = (chunk.unix_ns, 1)
+            self._position_by_container[source.container_id] = (chunk.unix_ns, 1)
         elif chunk.unix_ns == at_ns:
-            self._read_to[source.container_id] = (at_ns, count + 1)
+            self._position_by_container[source.container_id] = (at_ns, count + 1)
 
     # ---- new lines -------------------------------------------------------------------------------
 
-    async def _follow_new(self) -> AsyncGenerator[LogLine | LogNotice, None]:
+    async def _follow_new_lines(self) -> AsyncGenerator[LogLine | LogNotice, None]:
         """Yield new lines as they arrive, until cancelled."""
         queue: asyncio.Queue[LogLine | LogNotice] = asyncio.Queue(QUEUE_LINES_MAX)
-        watching = asyncio.create_task(self._watch_all(queue), name="followed containers")
+        watching = asyncio.create_task(self._run_followers(queue), name="followed containers")
         try:
             while True:
-                yield await _next_item(queue, watching)
+                yield await _get_item_or_raise(queue, watching)
         finally:
             watching.cancel()
             await asyncio.wait({watching})
 
-    async def _watch_all(self, queue: asyncio.Queue[LogLine | LogNotice]) -> None:
+    async def _run_followers(self, queue: asyncio.Queue[LogLine | LogNotice]) -> None:
         """Follow all containers until cancelled."""
         async with asyncio.TaskGroup() as group:
-            await self._watch(group, queue)
+            await self._spawn_followers(group, queue)
 
-    async def _watch(
+    async def _spawn_followers(
         self, group: asyncio.TaskGroup, queue: asyncio.Queue[LogLine | LogNotice]
     ) -> None:
         """Follow every container of the query from its start."""
@@ -327,26 +336,28 @@ class LogReader:
                 if (
                     not container_id
                     or not state.started_unix_s
-                    or container_id in self._following
+                    or container_id in self._follow_tasks
                     or not query_covers(self._query, state.slot)
                 ):
                     continue
-                if len(self._following) >= SOURCES_MAX:
-                    await queue.put(LogNotice(state.task_id, message=_TOO_MANY))
+                if len(self._follow_tasks) >= SOURCES_MAX:
+                    await queue.put(LogNotice(state.task_id, message=_TOO_MANY_CONTAINERS_NOTICE))
                     return
-                source = _Source(container_id, state.task_id, state.slot, state.attempt)
-                self._following[container_id] = group.create_task(
-                    self._follow(source, queue), name=f"follow {container_id}"
+                source = _LogSource(container_id, state.task_id, state.slot, state.attempt)
+                self._follow_tasks[container_id] = group.create_task(
+                    self._follow_container(source, queue), name=f"follow {container_id}"
                 )
                 await asyncio.sleep(0)  # the reader is counted now, so the container stays
-            self._holds.close()
+            self._reader_holds.close()
 
-    async def _follow(self, source: _Source, queue: asyncio.Queue[LogLine | LogNotice]) -> None:
+    async def _follow_container(
+        self, source: _LogSource, queue: asyncio.Queue[LogLine | LogNotice]
+    ) -> None:
         """Put a container's new lines into the queue until it ends."""
-        with self._count_reader(source):
+        with self._register_reader(source):
             while True:
                 try:
-                    await self._enqueue_unread(source, queue)
+                    await self._enqueue_unread_lines(source, queue)
                     return
                 except DrayError as error:
                     if not error.retryable:
@@ -354,17 +365,17 @@ class LogReader:
                         return
                     await self._clock.sleep(RETRY_S)  # containers and logs outlive the engine
 
-    async def _enqueue_unread(
-        self, source: _Source, queue: asyncio.Queue[LogLine | LogNotice]
+    async def _enqueue_unread_lines(
+        self, source: _LogSource, queue: asyncio.Queue[LogLine | LogNotice]
     ) -> None:
         """Put the unread lines into the queue, each once."""
-        async with self._open_unread(source, follow=True) as chunks:
+        async with self._open_unread_log(source, follow=True) as chunks:
             async for chunk in chunks:
                 await queue.put(source.line(chunk))
                 self._advance_position(source, chunk)
 
 
-async def _skip_seen(
+async def _skip_read_lines(
     chunks: AsyncIterator[LogChunk], at_ns: int, lines: int
 ) -> AsyncGenerator[LogChunk, None]:
     """Yield all chunks but the first `lines` with the time `at_ns`."""
@@ -375,17 +386,17 @@ async def _skip_seen(
         yield chunk
 
 
-async def _next_item(
-    queue: asyncio.Queue[LogLine | LogNotice], filling: asyncio.Task[None]
+async def _get_item_or_raise(
+    queue: asyncio.Queue[LogLine | LogNotice], producer: asyncio.Task[None]
 ) -> LogLine | LogNotice:
     """Return the next item of a queue; raise the exception that ended the task filling it."""
     if not queue.empty():
         return queue.get_nowait()
     getting = asyncio.create_task(queue.get())
     try:
-        await asyncio.wait({getting, filling}, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait({getting, producer}, return_when=asyncio.FIRST_COMPLETED)
         if not getting.done():
-            filling.result()
+            producer.result()
         return await getting
     finally:
         if not getting.done():

@@ -55,99 +55,109 @@ class ScaleToZero:
             log: Gets warnings.
         """
         self._tasks = tasks
-        self._may_sleep = may_sleep
+        self._may_scale_to_zero = may_sleep
         self._wake = wake
         self._network = network
         self._runtime = runtime
         self._clock = clock
         self._log = log
-        self._watched: dict[str, bool] = {}
-        self._busy_at_s: dict[TaskId, float] = {}  # time of the last connection
-        self._blocked: set[TaskId] = set()  # packets are dropped: asleep, waking or idle
+        self._is_blocked_by_address: dict[str, bool] = {}
+        self._last_connection_at_s: dict[TaskId, float] = {}  # time of the last connection
+        self._blocked_task_ids: set[TaskId] = set()  # packets are dropped: asleep, waking or idle
 
     async def run(self) -> None:
         """Watch until cancelled."""
         while True:
             number = self._tasks.changed.number
             candidates = list(self._list_candidates())
-            if not candidates and not self._watched:
+            if not candidates and not self._is_blocked_by_address:
                 await self._tasks.changed.wait(number)
                 continue
             try:
-                await self._poll(candidates)
+                await self._poll_connections(candidates)
             except DrayError as error:
                 self._log.warning("connections are not watched", error=str(error))
                 await self._clock.sleep(POLL_INTERVAL_S)
-            await self._clock.sleep(ASLEEP_POLL_INTERVAL_S if self._blocked else POLL_INTERVAL_S)
+            await self._clock.sleep(
+                ASLEEP_POLL_INTERVAL_S if self._blocked_task_ids else POLL_INTERVAL_S
+            )
 
     def _list_candidates(self) -> Iterator[TaskState]:
         """Yield the tasks that sleep or may."""
         for state in self._tasks.states.values():
             is_first = state.slot.slot == 1 and state.is_wanted and bool(state.address)
-            if is_first and (state.is_asleep or self._may_sleep(state.task_id)):
+            if is_first and (state.is_asleep or self._may_scale_to_zero(state.task_id)):
                 yield state
 
-    async def _poll(self, candidates: list[TaskState]) -> None:
+    async def _poll_connections(self, candidates: list[TaskState]) -> None:
         ids = {state.task_id for state in candidates}
-        self._blocked &= ids
-        self._busy_at_s = {task_id: at for task_id, at in self._busy_at_s.items() if task_id in ids}
-        self._blocked |= {state.task_id for state in candidates if state.is_asleep}
-        await self._watch(candidates)
+        self._blocked_task_ids &= ids
+        self._last_connection_at_s = {
+            task_id: at for task_id, at in self._last_connection_at_s.items() if task_id in ids
+        }
+        self._blocked_task_ids |= {state.task_id for state in candidates if state.is_asleep}
+        await self._sync_watched_addresses(candidates)
         arrived = await self._network.arrivals() if candidates else frozenset()
         now_s = self._clock.monotonic_s()
-        self._busy_at_s |= {task.task_id: now_s for task in candidates if task.address in arrived}
+        self._last_connection_at_s |= {
+            task.task_id: now_s for task in candidates if task.address in arrived
+        }
         for task in candidates:
             state = self._tasks.states.get(task.task_id)
             if state is None:  # forgotten meanwhile
                 continue
             try:
-                await self._update_task(state)
+                await self._sleep_or_wake_task(state)
             except DrayError as error:  # its container has just ended; the others go on
                 self._log.debug("connections not counted", task=task.task_id, error=str(error))
-        await self._watch(candidates)
+        await self._sync_watched_addresses(candidates)
 
-    async def _watch(self, candidates: list[TaskState]) -> None:
-        watched = {state.address: state.task_id in self._blocked for state in candidates}
-        if watched != self._watched:
+    async def _sync_watched_addresses(self, candidates: list[TaskState]) -> None:
+        watched = {state.address: state.task_id in self._blocked_task_ids for state in candidates}
+        if watched != self._is_blocked_by_address:
             await self._network.watch(watched)
-            self._watched = watched
+            self._is_blocked_by_address = watched
 
-    async def _update_task(self, state: TaskState) -> None:
+    async def _sleep_or_wake_task(self, state: TaskState) -> None:
         """Put a task to sleep, wake it, or admit its connections again."""
         task_id, now_s = state.task_id, self._clock.monotonic_s()
-        busy_at_s = self._busy_at_s.setdefault(task_id, -math.inf if state.is_asleep else now_s)
+        busy_at_s = self._last_connection_at_s.setdefault(
+            task_id, -math.inf if state.is_asleep else now_s
+        )
         is_busy = now_s - busy_at_s < IDLE_TIMEOUT_S
         if state.is_asleep:
-            if is_busy or not self._may_sleep(task_id):  # also if it was falling asleep then
+            if is_busy or not self._may_scale_to_zero(
+                task_id
+            ):  # also if it was falling asleep then
                 self._apply_event(task_id, ConnectionArrived())
         elif state.state is not AttemptState.RUNNING:
             return
         elif is_busy:
-            if task_id in self._blocked and await self._is_accepting(state):
-                self._blocked.discard(task_id)
+            if task_id in self._blocked_task_ids and await self._is_accepting_connections(state):
+                self._blocked_task_ids.discard(task_id)
         elif await self._has_connections(state):
-            self._busy_at_s[task_id] = now_s
-        elif task_id in self._blocked:  # still idle after its packets were blocked
+            self._last_connection_at_s[task_id] = now_s
+        elif task_id in self._blocked_task_ids:  # still idle after its packets were blocked
             self._apply_event(task_id, BecameIdle())
         else:
-            self._blocked.add(task_id)
+            self._blocked_task_ids.add(task_id)
 
     def _apply_event(self, task_id: TaskId, event: BecameIdle | ConnectionArrived) -> None:
         if task_id in self._tasks.states:
             self._tasks.apply(task_id, event)
             self._wake(task_id)
 
-    async def _is_accepting(self, state: TaskState) -> bool:
+    async def _is_accepting_connections(self, state: TaskState) -> bool:
         """Return whether a container is listening, or has had enough time to."""
         if self._clock.unix_s() - state.started_unix_s > LISTEN_TIMEOUT_S:
             return True
-        pid = await self._pid(state)
+        pid = await self._get_container_pid(state)
         return bool(pid) and await self._network.is_listening(pid)
 
     async def _has_connections(self, state: TaskState) -> bool:
-        pid = await self._pid(state)
+        pid = await self._get_container_pid(state)
         return bool(pid) and await self._network.connections(pid) > 0
 
-    async def _pid(self, state: TaskState) -> int:
+    async def _get_container_pid(self, state: TaskState) -> int:
         container = await self._runtime.inspect(state.container_id)
         return 0 if container is None else container.pid

@@ -19,15 +19,17 @@ from dray.node.runtime.interface import Container, ContainerState, Runtime
 __all__ = ["SLACK_S", "end_all", "list_stoppable", "stop_without_agent"]
 
 SLACK_S: Final = 30.0  # beyond the grace periods: for the engine, and for endpoints to be withdrawn
-_MAY_RUN: Final = frozenset({AttemptState.CREATING, AttemptState.STARTING, AttemptState.RUNNING})
-_HAS_CONTAINER: Final = _MAY_RUN | {AttemptState.STOPPING}
+_STOPPABLE_STATES: Final = frozenset(
+    {AttemptState.CREATING, AttemptState.STARTING, AttemptState.RUNNING}
+)
+_STATES_WITH_CONTAINER: Final = _STOPPABLE_STATES | {AttemptState.STOPPING}
 _RUNNING_STATES: Final = frozenset({ContainerState.RUNNING, ContainerState.PAUSED})
 
 Entries = Callable[[TaskState], TaskSpecEntry]
 
 
 async def end_all(tasks: TaskTable, entry_of: Entries, wake: Callable[[TaskId], None]) -> None:
-    """Stop all containers; the stored states have them start again with the machine.
+    """Stop all containers; their stored states make them start again after the boot.
 
     Args:
         tasks: The node's tasks, whose runners run.
@@ -38,18 +40,18 @@ async def end_all(tasks: TaskTable, entry_of: Entries, wake: Callable[[TaskId], 
         DeadlineExceeded: Some do not end: Docker does not answer.
         DrayError: The states cannot be stored.
     """
-    while left := _list_with_container(tasks):
-        longest_s = max(entry_of(state).template.container.stop_grace_s for state in left)
+    while remaining := _list_tasks_with_container(tasks):
+        longest_s = max(entry_of(state).template.container.stop_grace_s for state in remaining)
         try:
             # The grace period counts twice: for connections to drain, and for the process to end.
             async with asyncio.timeout(2 * longest_s + SLACK_S):
-                while len(_list_with_container(tasks)) >= len(left):
+                while len(_list_tasks_with_container(tasks)) >= len(remaining):
                     for task_id in list_stoppable(tasks.states, entry_of):
                         tasks.apply(task_id, HostShuttingDown())
                         wake(task_id)
                     await tasks.changed.wait(tasks.changed.number)
         except TimeoutError:
-            raise DeadlineExceeded(f"{len(left)} containers have not ended") from None
+            raise DeadlineExceeded(f"{len(remaining)} containers have not ended") from None
     await tasks.wait_flushed()
 
 
@@ -79,12 +81,12 @@ async def stop_without_agent(
         spec = entry_of(state).template.container
         await stop_gracefully(runtime, clock, state.container_id, spec)
         del states[state.task_id]
-        is_free.set()
+        one_stopped.set()
 
-    is_free = asyncio.Event()
+    one_stopped = asyncio.Event()
     async with asyncio.TaskGroup() as group:
         while states:
-            is_free.clear()
+            one_stopped.clear()
             ready = list_stoppable(states, entry_of)
             if not ready and all(task.state is AttemptState.RUNNING for task in states.values()):
                 ready = list(states)  # of two revisions, which depend on each other
@@ -92,7 +94,7 @@ async def stop_without_agent(
                 state = states[task_id]
                 states[task_id] = replace(state, state=AttemptState.STOPPING)
                 group.create_task(stop(state))
-            await is_free.wait()
+            await one_stopped.wait()
 
 
 def list_stoppable(states: Mapping[TaskId, TaskState], entry_of: Entries) -> list[TaskId]:
@@ -100,15 +102,15 @@ def list_stoppable(states: Mapping[TaskId, TaskState], entry_of: Entries) -> lis
     needed = {
         ServiceKey(state.slot.project, dependency.service)
         for state in states.values()
-        if state.state in _HAS_CONTAINER
+        if state.state in _STATES_WITH_CONTAINER
         for dependency in entry_of(state).depends_on
     }
     return [
         task_id
         for task_id, state in states.items()
-        if state.state in _MAY_RUN and state.slot.service_key not in needed
+        if state.state in _STOPPABLE_STATES and state.slot.service_key not in needed
     ]
 
 
-def _list_with_container(tasks: TaskTable) -> list[TaskState]:
-    return [state for state in tasks.states.values() if state.state in _HAS_CONTAINER]
+def _list_tasks_with_container(tasks: TaskTable) -> list[TaskState]:
+    return [state for state in tasks.states.values() if state.state in _STATES_WITH_CONTAINER]

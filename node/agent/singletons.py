@@ -76,16 +76,18 @@ class Singletons:
         """
         self._tasks = tasks
         self._guard = guard
-        self._work = work
+        self._get_attempt_spec = work
         self._clock = clock
         self._log = log
-        self._grants = Grants()
-        self._guarded: dict[TaskId, GuardedTask] = {}
-        self._signalled: dict[TaskId, str] = {}  # containers that got their stop signal
-        self._writing = asyncio.Lock()
-        self._granted = Signal()  # also sent when a task comes or goes
-        self._is_complete = False
-        self._requested: frozenset[TaskId] | None = None
+        self._leases = Grants()
+        self._guarded_tasks: dict[TaskId, GuardedTask] = {}
+        self._signalled_container_ids: dict[
+            TaskId, str
+        ] = {}  # containers that got their stop signal
+        self._write_lock = asyncio.Lock()
+        self._leases_changed = Signal()  # also sent when a task comes or goes
+        self._has_claimed_all_running = False
+        self._requested_task_ids: frozenset[TaskId] | None = None
         self._requested_at_s = 0.0
 
     async def load(self) -> None:
@@ -94,19 +96,19 @@ class Singletons:
         Raises:
             DrayError: The guard's file cannot be read.
         """
-        self._guarded = {
+        self._guarded_tasks = {
             guarded.task_id: guarded for guarded in await asyncio.to_thread(self._guard.read)
         }
-        for guarded in self._guarded.values():
-            self._grants.claim(guarded.task_id, guarded.slot, guarded.until_s)
+        for guarded in self._guarded_tasks.values():
+            self._leases.claim(guarded.task_id, guarded.slot, guarded.until_s)
 
     async def claim_running(self) -> None:
         """Claim the slots of all running singletons; those without a lease are stopped now."""
         now_s = self._clock.boottime_s()
         for state in self._tasks.states.values():
-            if not state.is_done and self._work(state).entry.singleton:
-                self._grants.claim(state.task_id, state.slot, now_s)
-        self._is_complete = True
+            if not state.is_done and self._get_attempt_spec(state).entry.singleton:
+                self._leases.claim(state.task_id, state.slot, now_s)
+        self._has_claimed_all_running = True
         await self._update_guard()
 
     async def run(self) -> None:
@@ -114,54 +116,54 @@ class Singletons:
 
         This also restarts a guard that was killed, even while there is no leader.
         """
-        number = self._granted.number
+        number = self._leases_changed.number
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(RENEW_INTERVAL_S if self._guarded else None):
-                    number = await self._granted.wait(number)
+                async with asyncio.timeout(RENEW_INTERVAL_S if self._guarded_tasks else None):
+                    number = await self._leases_changed.wait(number)
             await self._update_guard()
 
     # ---- for tasks
 
     async def may_start(self, state: TaskState) -> None:
         """Wait until a task has a lease; meanwhile its status gives the reason for waiting."""
-        self._grants.claim(state.task_id, state.slot)
+        self._leases.claim(state.task_id, state.slot)
         self._tasks.changed.send()
-        while self._lease_left_s(state.task_id) < LEASE_LEFT_MIN_S:
-            number = self._granted.number
-            self._tasks.note(state.task_id, self._describe_wait(state.task_id))
-            await self._granted.wait(number)
+        while self._lease_remaining_s(state.task_id) < LEASE_LEFT_MIN_S:
+            number = self._leases_changed.number
+            self._tasks.note(state.task_id, self._describe_lease_wait(state.task_id))
+            await self._leases_changed.wait(number)
 
     async def guarded(self, task_id: TaskId) -> bool:
         """Register a starting container with the guard; return whether it may start."""
         is_registered = await self._update_guard()
-        self._granted.send()  # `run` now has a task to watch
-        return is_registered and self._lease_left_s(task_id) >= LEASE_LEFT_MIN_S
+        self._leases_changed.send()  # `run` now has a task to watch
+        return is_registered and self._lease_remaining_s(task_id) >= LEASE_LEFT_MIN_S
 
     def has_lapsed(self, task_id: TaskId) -> bool:
         """Return whether the guard has ended a task's container, or is about to."""
         state = self._tasks.states.get(task_id)
-        if state is None or task_id not in self._grants.claims:
+        if state is None or task_id not in self._leases.claims:
             return False
-        is_signalled = self._signalled.get(task_id) == state.container_id
-        return is_signalled or self._lease_left_s(task_id) <= STOP_GRACE_S
+        is_signalled = self._signalled_container_ids.get(task_id) == state.container_id
+        return is_signalled or self._lease_remaining_s(task_id) <= STOP_GRACE_S
 
-    def _describe_wait(self, task_id: TaskId) -> str:
-        claim = self._grants.claims.get(task_id)
+    def _describe_lease_wait(self, task_id: TaskId) -> str:
+        claim = self._leases.claims.get(task_id)
         other_s = 0.0 if claim is None else claim.other_until_s - self._clock.boottime_s()
         if other_s > 0:
             return f"waits: another task of this singleton may still run for {other_s:.0f} s"
         return "waits for the leader's permission, because only one task of a singleton may run"
 
-    def _lease_left_s(self, task_id: TaskId) -> float:
-        claim = self._grants.claims.get(task_id)
+    def _lease_remaining_s(self, task_id: TaskId) -> float:
+        claim = self._leases.claims.get(task_id)
         return 0.0 if claim is None else claim.until_s - self._clock.boottime_s()
 
     # ---- for the stream to the leader
 
     def new_stream(self) -> None:
         """Request leases immediately: a new leader may not know them."""
-        self._requested = None
+        self._requested_task_ids = None
 
     async def next_request(self) -> GrantRequest:
         """Return the next request when it is due, to be sent at once.
@@ -170,63 +172,67 @@ class Singletons:
         """
         while True:
             number = self._tasks.changed.number
-            self._drop_ended()
-            claimed = frozenset(self._grants.claims)
+            self._drop_finished_claims()
+            claimed = frozenset(self._leases.claims)
             now_s = self._clock.boottime_s()
             left_s = self._requested_at_s + RENEW_INTERVAL_S - now_s
-            if claimed != self._requested or (claimed and left_s <= 0):
-                if claimed != self._requested:
-                    self._granted.send()
-                self._requested, self._requested_at_s = claimed, now_s
-                return self._grants.request(now_s, is_complete=self._is_complete)
+            if claimed != self._requested_task_ids or (claimed and left_s <= 0):
+                if claimed != self._requested_task_ids:
+                    self._leases_changed.send()
+                self._requested_task_ids, self._requested_at_s = claimed, now_s
+                return self._leases.request(now_s, is_complete=self._has_claimed_all_running)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(left_s if claimed else None):
                     await self._tasks.changed.wait(number)
 
     def take(self, reply: GrantReply) -> None:
-        """Take the leader's reply to a request."""
+        """Apply the leader's reply to a lease request."""
         for task_id, state in self._tasks.states.items():  # it comes too late for these containers
-            if task_id in self._grants.claims and self._lease_left_s(task_id) <= STOP_GRACE_S:
-                self._signalled[task_id] = state.container_id
-        self._grants.take(reply)
-        self._granted.send()
+            if task_id in self._leases.claims and self._lease_remaining_s(task_id) <= STOP_GRACE_S:
+                self._signalled_container_ids[task_id] = state.container_id
+        self._leases.take(reply)
+        self._leases_changed.send()
 
     # ---- internals
 
-    def _drop_ended(self) -> None:
+    def _drop_finished_claims(self) -> None:
         """Give up the slots of tasks whose containers have ended for good."""
-        if self._is_complete:
+        if self._has_claimed_all_running:
             states = self._tasks.states
-            over = [e for e in self._grants.claims if e not in states or states[e].is_done]
-            self._grants.drop(over)
-            for task_id in over:
-                self._signalled.pop(task_id, None)
+            finished = [
+                task_id
+                for task_id in self._leases.claims
+                if task_id not in states or states[task_id].is_done
+            ]
+            self._leases.drop(finished)
+            for task_id in finished:
+                self._signalled_container_ids.pop(task_id, None)
 
     async def _update_guard(self) -> bool:
         """Write all lease deadlines for the guard; return whether that succeeded."""
-        async with self._writing:
-            self._drop_ended()
-            before = self._guarded
-            tasks = [self._as_guarded(task_id) for task_id in self._grants.claims]
-            self._guarded = {task.task_id: task for task in tasks if task.container_id}
-            if not before and not self._guarded:
+        async with self._write_lock:
+            self._drop_finished_claims()
+            before = self._guarded_tasks
+            tasks = [self._to_guarded_task(task_id) for task_id in self._leases.claims]
+            self._guarded_tasks = {task.task_id: task for task in tasks if task.container_id}
+            if not before and not self._guarded_tasks:
                 return True
             try:
-                await asyncio.to_thread(self._guard.write, tuple(self._guarded.values()))
+                await asyncio.to_thread(self._guard.write, tuple(self._guarded_tasks.values()))
             except DrayError as error:  # it keeps the old deadlines, so tasks stop sooner
                 self._log.warning("cannot reach the guard of singletons", error=str(error))
                 return False
             return True
 
-    def _as_guarded(self, task_id: TaskId) -> GuardedTask:
-        claim = self._grants.claims[task_id]
+    def _to_guarded_task(self, task_id: TaskId) -> GuardedTask:
+        claim = self._leases.claims[task_id]
         # The guard exits when all deadlines are long past, so set an expired one to now.
         until_s = max(claim.until_s, self._clock.boottime_s())
-        if not self._is_complete:  # what the disk says of its container may be older
-            return replace(self._guarded[task_id], until_s=until_s)
+        if not self._has_claimed_all_running:  # what the disk says of its container may be older
+            return replace(self._guarded_tasks[task_id], until_s=until_s)
         state = self._tasks.states[task_id]
         number = signal_number("TERM")
         with contextlib.suppress(InvalidRequest):
-            wanted = self._work(state).entry.template.container.stop_signal
-            number = signal_number(wanted or "TERM")
+            stop_signal = self._get_attempt_spec(state).entry.template.container.stop_signal
+            number = signal_number(stop_signal or "TERM")
         return GuardedTask(task_id, claim.slot, until_s, state.container_id, number)

@@ -33,38 +33,43 @@ class VolumeRemovals:
         self._tasks = tasks
         self._log = log
         self._on_removed = removed
-        self._queued: dict[str, tuple[str, ...]] = {}
+        self._queued_names_by_project: dict[str, tuple[str, ...]] = {}
         self._request_added = Signal()
         self._current_project: str | None = None
 
     def ask(self, project: str, names: Iterable[str]) -> None:
         """Queue volumes of a project for removal; replaces an earlier request for the project."""
-        if project in self._queued or len(self._queued) < PROJECTS_MAX:
-            self._queued[project] = tuple(names)[:NAMES_MAX]
+        if (
+            project in self._queued_names_by_project
+            or len(self._queued_names_by_project) < PROJECTS_MAX
+        ):
+            self._queued_names_by_project[project] = tuple(names)[:NAMES_MAX]
             self._request_added.send()
 
     @property
     def is_busy(self) -> bool:
         """Whether a request is queued or being handled."""
-        return bool(self._queued) or self._current_project is not None
+        return bool(self._queued_names_by_project) or self._current_project is not None
 
     async def run(self, cluster_id: ClusterId) -> None:
         """Handle requests until cancelled."""
         number = 0
         while True:
             number = await self._request_added.wait(number)
-            while self._queued:
-                project = next(iter(self._queued))
-                names = self._queued.pop(project)
+            while self._queued_names_by_project:
+                project = next(iter(self._queued_names_by_project))
+                names = self._queued_names_by_project.pop(project)
                 self._current_project = project
                 try:
-                    await self._remove(project, names, cluster_id)
+                    await self._remove_project_volumes(project, names, cluster_id)
                 except (Unavailable, DeadlineExceeded) as error:
                     self._log.warning("volumes not removed", project=project, error=str(error))
                 finally:
                     self._current_project = None
 
-    async def _remove(self, project: str, names: tuple[str, ...], cluster_id: ClusterId) -> None:
+    async def _remove_project_volumes(
+        self, project: str, names: tuple[str, ...], cluster_id: ClusterId
+    ) -> None:
         if any(state.slot.project == project for state in self._tasks.states.values()):
             self._log.info("volumes not removed", project=project, reason="tasks are still here")
             return

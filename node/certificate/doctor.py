@@ -31,9 +31,9 @@ def certificate_problems(
         return ((error.message, "put the file back, or join again: `dray join ADDRESS --token …`"),)
     validity, is_issued = validity_of(tls.cert), bool(tls.server_name)
     handshake = probe_schedulers(schedulers, files)
-    refusal = diagnose_tls_failure(validity, handshake, now_unix_s, is_issued=is_issued)
-    if refusal is not None:
-        return ((refusal.problem, refusal.repair),)
+    diagnosis = diagnose_tls_failure(validity, handshake, now_unix_s, is_issued=is_issued)
+    if diagnosis is not None:
+        return ((diagnosis.problem, diagnosis.repair),)
     if is_expiring_soon(validity, now_unix_s):
         reason = "the log says why it was not renewed: journalctl -u dray-node"
         repair = (

@@ -25,11 +25,11 @@ class Certificate:
             FailedPrecondition: They do not hold a certificate with its key.
         """
         self.files = files
-        self._previous = files.key.with_name("previous.pem")  # certificate and key
+        self._previous_cert_path = files.key.with_name("previous.pem")  # certificate and key
         self.problem = ""
         """Why the files are unusable, so that the last good certificate is used; or empty."""
         self._lock = threading.Lock()
-        self._stamp = self._fingerprint_files()
+        self._files_fingerprint = self._fingerprint_files()
         self._tls = files.read()
 
     async def current(self) -> Tls:
@@ -40,8 +40,8 @@ class Certificate:
         """Return the certificate in the files, or the last good one. Blocks on the disk."""
         with self._lock:
             stamp = self._fingerprint_files()
-            if stamp != self._stamp:
-                self._stamp = stamp
+            if stamp != self._files_fingerprint:
+                self._files_fingerprint = stamp
                 try:
                     self._tls, self.problem = self.files.read(), ""
                 except FailedPrecondition as error:
@@ -56,7 +56,7 @@ class Certificate:
         """
         old = self.read()
         with self._lock:
-            write_file(self._previous, old.cert + old.key)
+            write_file(self._previous_cert_path, old.cert + old.key)
             write_certificate(self.files, tls)
 
     def fall_back(self, now_unix_s: float) -> bool:
@@ -69,7 +69,9 @@ class Certificate:
         """
         current = self.read()
         try:
-            previous = replace(self.files, cert=self._previous, key=self._previous).read()
+            previous = replace(
+                self.files, cert=self._previous_cert_path, key=self._previous_cert_path
+            ).read()
         except FailedPrecondition:
             return False
         if not should_use_previous(previous.cert, current.cert, current.ca, now_unix_s):

@@ -68,20 +68,20 @@ class Renewal:
             log: Gets a line for each renewal and each failure.
         """
         self._certificate = certificate
-        self._contact = contact
+        self._client = contact
         self._is_connected = is_connected
-        self._authorities = authorities
+        self._get_trusted_ca_ids = authorities
         self._reconnect = reconnect
         self._faults = faults
         self._clock = clock
         self._rng = rng
         self._log = log
         self._validity: Validity | None = None
-        self._renew_unix_s = 0.0
+        self._renew_at_unix_s = 0.0
         self._jitter = 0.0  # drawn for each certificate
         self._failures = 0
         self._retry_at_s = 0.0  # monotonic
-        self._error = ""
+        self._last_error = ""
 
     async def run(self) -> None:
         """Renew and monitor the certificate until cancelled."""
@@ -89,28 +89,28 @@ class Renewal:
         while True:
             tls = await self._certificate.current()
             validity = validity_of(tls.cert)
-            if tls.server_name and await self._fall_back(validity):
+            if tls.server_name and await self._restore_previous_if_valid(validity):
                 continue
             if has_renewed or validity != self._validity:
-                self._validity, self._failures, self._error = validity, 0, ""
+                self._validity, self._failures, self._last_error = validity, 0, ""
                 self._jitter = self._rng.random()
-                self._renew_unix_s = renew_unix_s(validity, self._jitter)
+                self._renew_at_unix_s = renew_unix_s(validity, self._jitter)
                 # If the clock is ahead of the issuer's, every new certificate is due at once.
-                is_futile = has_renewed and self._clock.unix_s() >= self._renew_unix_s
-                pause_s = retry_bounds_s(validity)[1] if is_futile else 0.0
-                self._retry_at_s = self._clock.monotonic_s() + pause_s
-            if self._is_outdated(tls):  # at every poll, since the clock may have been set back
+                is_futile = has_renewed and self._clock.unix_s() >= self._renew_at_unix_s
+                delay_s = retry_bounds_s(validity)[1] if is_futile else 0.0
+                self._retry_at_s = self._clock.monotonic_s() + delay_s
+            if self._has_ca_rotated(tls):  # at every poll, since the clock may have been set back
                 soon_unix_s = renew_after_rotation_unix_s(
                     validity, self._clock.unix_s(), self._jitter
                 )
-                self._renew_unix_s = min(self._renew_unix_s, soon_unix_s)
-            has_renewed = self._is_due(tls) and await self._renew(tls, validity)
+                self._renew_at_unix_s = min(self._renew_at_unix_s, soon_unix_s)
+            has_renewed = self._is_renewal_due(tls) and await self._renew(tls, validity)
             if has_renewed:
                 continue
             self._faults.tell("certificate", await self._find_faults(tls, validity))
             await self._clock.sleep(poll_interval_s(validity))
 
-    async def _fall_back(self, validity: Validity) -> bool:
+    async def _restore_previous_if_valid(self, validity: Validity) -> bool:
         """Use the previous certificate if only that one is valid now; return whether it is."""
         now_unix_s = self._clock.unix_s()
         if validity.covers(now_unix_s):
@@ -124,14 +124,14 @@ class Renewal:
             self._log.warning("previous certificate restored", reason="a clock is or was wrong")
         return has_swapped
 
-    def _is_due(self, tls: Tls) -> bool:
+    def _is_renewal_due(self, tls: Tls) -> bool:
         """Return whether to renew now; certificates from an external CA are never renewed."""
-        is_old = self._clock.unix_s() >= self._renew_unix_s
+        is_old = self._clock.unix_s() >= self._renew_at_unix_s
         return bool(tls.server_name) and is_old and self._clock.monotonic_s() >= self._retry_at_s
 
-    def _is_outdated(self, tls: Tls) -> bool:
+    def _has_ca_rotated(self, tls: Tls) -> bool:
         """Return whether the cluster's CAs have changed since the certificate was issued."""
-        ca_ids = self._authorities()
+        ca_ids = self._get_trusted_ca_ids()
         if not ca_ids or not tls.server_name:
             return False
         return signer_id(tls.cert) != ca_ids[0] or set(authority_ids(tls.ca)) != set(ca_ids)
@@ -139,41 +139,42 @@ class Renewal:
     async def _renew(self, tls: Tls, validity: Validity) -> bool:
         """Replace the certificate; return False if that failed, and is to be tried later."""
         try:
-            renewed = await self._contact.renewed(tls)
+            renewed = await self._client.renewed(tls)
             await asyncio.to_thread(self._certificate.replace, renewed)
         except DrayError as error:
             self._failures += 1
-            self._error = str(error)
+            self._last_error = str(error)
             wait_s = Backoff(*retry_bounds_s(validity)).delay_s(self._failures, self._rng)
             self._retry_at_s = self._clock.monotonic_s() + wait_s
             until = date(validity.ends_unix_s)
-            self._log.warning("certificate not renewed", error=self._error, until=until)
+            self._log.warning("certificate not renewed", error=self._last_error, until=until)
             return False
         self._log.info("certificate renewed", until=date(validity_of(renewed.cert).ends_unix_s))
         if signer_id(renewed.cert) != signer_id(tls.cert):
             await self._reconnect()  # the leader counts nodes still on the old CA
         return True
 
-    async def _find_faults(self, tls: Tls, life: Validity) -> dict[FaultKind, str]:
+    async def _find_faults(self, tls: Tls, validity: Validity) -> dict[FaultKind, str]:
         """Return the faults of the certificate, or of the clock that it is checked against."""
         faults = {}
         now_unix_s = self._clock.unix_s()
         if self._certificate.problem:
             faults[FaultKind.CERTIFICATE] = self._certificate.problem
-        elif is_expiring_soon(life, now_unix_s) and now_unix_s < life.ends_unix_s:
-            left = days(life.ends_unix_s - now_unix_s)
-            reason = f", and could not be renewed: {self._error}" if self._error else ""
+        elif is_expiring_soon(validity, now_unix_s) and now_unix_s < validity.ends_unix_s:
+            remaining = days(validity.ends_unix_s - now_unix_s)
+            reason = f", and could not be renewed: {self._last_error}" if self._last_error else ""
             text = (
-                f"this machine's certificate expires in {left}, on {date(life.ends_unix_s)}{reason}"
+                f"this machine's certificate expires in {remaining}, "
+                f"on {date(validity.ends_unix_s)}{reason}"
             )
             faults[FaultKind.CERTIFICATE] = text
         if self._is_connected():
             return faults
         is_issued = bool(tls.server_name)
-        refusal = diagnose_tls_failure(
-            life, await self._contact.shown(), now_unix_s, is_issued=is_issued
+        diagnosis = diagnose_tls_failure(
+            validity, await self._client.shown(), now_unix_s, is_issued=is_issued
         )
-        if refusal is not None:
-            kind = FaultKind.CLOCK_OFF if refusal.is_clock else FaultKind.CERTIFICATE
-            faults[kind] = f"{refusal.problem}; {refusal.repair}"
+        if diagnosis is not None:
+            kind = FaultKind.CLOCK_OFF if diagnosis.is_clock else FaultKind.CERTIFICATE
+            faults[kind] = f"{diagnosis.problem}; {diagnosis.repair}"
         return faults

@@ -20,8 +20,8 @@ __all__ = ["CertificateClient", "SchedulerCertificateClient", "probe_schedulers"
 _CALL_TIMEOUT_S: Final = 15.0
 _ATTEMPT_TIMEOUT_S: Final = 5.0
 _PROBE_TIMEOUT_S: Final = 3.0
-_TRIED_MAX: Final = 5  # schedulers per probe
-_IGNORE_DATES: Final = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL
+_PROBED_SCHEDULERS_MAX: Final = 5  # schedulers per probe
+_X509_NO_CHECK_TIME: Final = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL
 
 
 class CertificateClient(Protocol):
@@ -48,18 +48,18 @@ class SchedulerCertificateClient:
     ) -> None:
         """Present the certificate in `files` to the addresses that `schedulers` returns."""
         self._files = files
-        self._schedulers = schedulers
+        self._list_schedulers = schedulers
         self._rng = rng
 
     async def renewed(self, tls: Tls) -> Tls:
         """Request a certificate; the private key never leaves this host."""
-        # Needed once in weeks, and not small.
+        # Imported late: they are large, and needed once in several weeks.
         from dray.access.authority import certificate_request, is_issued_for, key_pem, new_key
         from dray.client import Client, ClientLimits
 
         limits = ClientLimits(call_s=_CALL_TIMEOUT_S, attempt_s=_ATTEMPT_TIMEOUT_S)
         key = new_key()
-        async with Client(self._schedulers(), tls=tls, limits=limits, rng=self._rng) as client:
+        async with Client(self._list_schedulers(), tls=tls, limits=limits, rng=self._rng) as client:
             reply = await client.renew_certificate(certificate_request(key))
         if not is_issued_for(reply.certificate, key, reply.authorities):
             raise PeerMisbehaved("the new certificate does not match its key or authority")
@@ -67,12 +67,12 @@ class SchedulerCertificateClient:
 
     async def shown(self) -> HandshakeResult | None:
         """Try one scheduler after another."""
-        return await asyncio.to_thread(probe_schedulers, self._schedulers(), self._files)
+        return await asyncio.to_thread(probe_schedulers, self._list_schedulers(), self._files)
 
 
 def probe_schedulers(addresses: tuple[HostPort, ...], files: TlsFiles) -> HandshakeResult | None:
     """Return the TLS probe result of the first scheduler that responds. Blocks."""
-    for address in addresses[:_TRIED_MAX]:
+    for address in addresses[:_PROBED_SCHEDULERS_MAX]:
         result = _probe_handshake(address, files)
         if result is not None:
             return result
@@ -86,7 +86,7 @@ def _probe_handshake(address: HostPort, files: TlsFiles) -> HandshakeResult | No
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    context.verify_flags |= _IGNORE_DATES
+    context.verify_flags |= _X509_NO_CHECK_TIME
     context.set_alpn_protocols(["h2"])
     try:
         context.load_verify_locations(files.ca)
@@ -100,14 +100,16 @@ def _probe_handshake(address: HostPort, files: TlsFiles) -> HandshakeResult | No
             server_certificate = connection.getpeercert(binary_form=True)
             assert server_certificate is not None, "a server without a certificate"
             validity = validity_of(ssl.DER_cert_to_PEM_cert(server_certificate).encode())
-            return HandshakeResult(address, validity, is_accepted=_is_accepted(connection))
+            return HandshakeResult(
+                address, validity, is_accepted=_is_client_cert_accepted(connection)
+            )
     except ssl.SSLCertVerificationError:
         return HandshakeResult(address, None)
     except OSError:  # includes TLS errors
         return None
 
 
-def _is_accepted(connection: ssl.SSLSocket) -> bool:
+def _is_client_cert_accepted(connection: ssl.SSLSocket) -> bool:
     """Return whether the server begins to speak HTTP/2: else it has refused the certificate."""
     try:
         return bool(connection.recv(1))

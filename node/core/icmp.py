@@ -7,11 +7,11 @@ from typing import Final
 
 __all__ = ["PACKET_BYTES_MIN", "echo_request", "parse_echo_reply"]
 
-_REQUEST: Final = 8
-_REPLY: Final = 0
-_HEADER: Final = struct.Struct("!BBHHH")
-_IP_BYTES: Final = 20
-PACKET_BYTES_MIN: Final = _IP_BYTES + _HEADER.size
+_ECHO_REQUEST_TYPE: Final = 8
+_ECHO_REPLY_TYPE: Final = 0
+_ICMP_HEADER: Final = struct.Struct("!BBHHH")
+_IP_HEADER_BYTES: Final = 20
+PACKET_BYTES_MIN: Final = _IP_HEADER_BYTES + _ICMP_HEADER.size
 """Bytes of a packet without a payload."""
 
 
@@ -23,10 +23,10 @@ def echo_request(identifier: int, sequence: int, size: int = PACKET_BYTES_MIN) -
         sequence: Comes back with the reply.
         size: Of the whole IPv4 packet, bytes; the payload is zeros.
     """
-    zero = _HEADER.pack(_REQUEST, 0, 0, identifier, sequence)
+    zero = _ICMP_HEADER.pack(_ECHO_REQUEST_TYPE, 0, 0, identifier, sequence)
     total = sum(struct.unpack("!4H", zero))
     total = (total & 0xFFFF) + (total >> 16)
-    return _HEADER.pack(_REQUEST, 0, 0xFFFF & ~total, identifier, sequence) + bytes(
+    return _ICMP_HEADER.pack(_ECHO_REQUEST_TYPE, 0, 0xFFFF & ~total, identifier, sequence) + bytes(
         size - PACKET_BYTES_MIN
     )
 
@@ -34,9 +34,9 @@ def echo_request(identifier: int, sequence: int, size: int = PACKET_BYTES_MIN) -
 def parse_echo_reply(packet: bytes, identifier: int) -> tuple[str, int]:
     """Return (source, sequence) of a reply to our request; the source is empty otherwise."""
     length = (packet[0] & 0x0F) * 4 if packet else 0
-    if length < _IP_BYTES or len(packet) < length + _HEADER.size:
+    if length < _IP_HEADER_BYTES or len(packet) < length + _ICMP_HEADER.size:
         return "", 0
-    kind, _, _, reply_id, sequence = _HEADER.unpack_from(packet, length)
-    if kind != _REPLY or reply_id != identifier:
+    kind, _, _, reply_id, sequence = _ICMP_HEADER.unpack_from(packet, length)
+    if kind != _ECHO_REPLY_TYPE or reply_id != identifier:
         return "", 0
     return "{}.{}.{}.{}".format(*packet[12:16]), sequence

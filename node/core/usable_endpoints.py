@@ -124,23 +124,25 @@ def select(views: Iterable[EndpointView], networks: Set[str] | None = None) -> S
         networks: Full names of the client's Compose networks: only endpoints on one of them count.
             None: all count.
     """
-    judged = [(view, *_classify_for_client(view, networks)) for view in views]
-    best = min((level for _, level, _ in judged), default=EndpointStatus.GONE)
-    fit = [view.endpoint for view, level, _ in judged if level is best]
-    shares = [endpoint.share for endpoint in fit if endpoint.share is not None]
-    has_all = bool(shares) and min(shares) >= 100
+    classified = [(view, *_classify_for_client(view, networks)) for view in views]
+    best = min((level for _, level, _ in classified), default=EndpointStatus.GONE)
+    best_endpoints = [view.endpoint for view, level, _ in classified if level is best]
+    shares = [endpoint.share for endpoint in best_endpoints if endpoint.share is not None]
+    canary_has_all = bool(shares) and min(shares) >= 100
     # Usually each slot has one task, and nothing has to be compared.
-    is_each_alone = not shares and len({endpoint.slot.slot for endpoint in fit}) == len(fit)
-    newest = None if is_each_alone else _newest_by_replica(fit)
-    verdicts = tuple(
+    has_one_per_slot = not shares and len(
+        {endpoint.slot.slot for endpoint in best_endpoints}
+    ) == len(best_endpoints)
+    newest = None if has_one_per_slot else _newest_by_replica(best_endpoints)
+    decisions = tuple(
         Judgement(view, False, NO_TRAFFIC)
-        if has_all and level is best and view.endpoint.share is None
-        else _judge_endpoint(view, level, reason, best, newest)
-        for view, level, reason in judged
+        if canary_has_all and level is best and view.endpoint.share is None
+        else _decide_endpoint_use(view, level, reason, best, newest)
+        for view, level, reason in classified
     )
     return Selection(
-        used=tuple(verdict.view for verdict in verdicts if verdict.is_used),
-        judged=verdicts,
+        used=tuple(verdict.view for verdict in decisions if verdict.is_used),
+        judged=decisions,
         is_last_resort=best in (EndpointStatus.NOT_READY, EndpointStatus.LOST),
     )
 
@@ -154,14 +156,14 @@ def repeat_by_weight(used: Sequence[EndpointView]) -> tuple[EndpointView, ...]:
     old = [view for view in used if view.endpoint.share is None]
     if not new or not old:
         return tuple(used)
-    new_count, old_count = _weighted_counts(
+    new_count, old_count = _compute_weighted_counts(
         len(new), len(old), min(view.endpoint.share or 0 for view in new)
     )
     return (*islice(cycle(old), old_count), *islice(cycle(new), new_count))
 
 
 @functools.lru_cache(maxsize=1_024)
-def _weighted_counts(new: int, old: int, percent: int) -> tuple[int, int]:
+def _compute_weighted_counts(new: int, old: int, percent: int) -> tuple[int, int]:
     """Return the entry counts of new and old endpoints in the shortest accurate list.
 
     All endpoints of a revision appear equally often. If no such list is short enough, some appear
@@ -217,16 +219,16 @@ def _newest_by_replica(endpoints: Iterable[Endpoint]) -> dict[_ReplicaKey, tuple
     """Return (epoch, task id) of the newest task of each slot, with a share and without."""
     newest: dict[_ReplicaKey, tuple[Epoch, TaskId]] = {}
     for endpoint in endpoints:
-        order, place = _order(endpoint), _replica_key(endpoint)
-        newest[place] = max(order, newest.get(place, order))
+        order, key = _recency_key(endpoint), _replica_key(endpoint)
+        newest[key] = max(order, newest.get(key, order))
     return newest
 
 
-def _order(endpoint: Endpoint) -> tuple[Epoch, TaskId]:
+def _recency_key(endpoint: Endpoint) -> tuple[Epoch, TaskId]:
     return (endpoint.epoch, endpoint.task_id)
 
 
-def _judge_endpoint(
+def _decide_endpoint_use(
     view: EndpointView,
     level: EndpointStatus,
     reason: str,
@@ -235,6 +237,6 @@ def _judge_endpoint(
 ) -> Judgement:
     if level is not best or level is EndpointStatus.GONE:
         return Judgement(view, False, reason)
-    if newest is not None and _order(view.endpoint) != newest[_replica_key(view.endpoint)]:
+    if newest is not None and _recency_key(view.endpoint) != newest[_replica_key(view.endpoint)]:
         return Judgement(view, False, "older task of the slot")
     return Judgement(view, True, reason)

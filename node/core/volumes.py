@@ -31,7 +31,7 @@ LABEL_VOLUME_PROJECT: Final = "dray.project"
 LABEL_VOLUME_KEY: Final = "dray.volume"
 LABEL_VOLUME_USED: Final = "dray.last-used"  # of anonymous volumes; Unix seconds
 
-_NAMED: Final = (MountKind.VOLUME, MountKind.CLUSTER)
+_NAMED_MOUNT_KINDS: Final = (MountKind.VOLUME, MountKind.CLUSTER)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,12 +61,12 @@ def volume_plan(
     """
     specs = {volume.key: volume for volume in parts.volumes}
     creatable = frozenset(parts.creatable_volumes)
-    named: list[Mount] = []
-    make: dict[str, VolumeRequest] = {}
-    need: dict[str, None] = {}
+    resolved: list[Mount] = []
+    to_create: dict[str, VolumeRequest] = {}
+    required: dict[str, None] = {}
     for mount in mounts:
-        if mount.kind not in _NAMED or not mount.source:
-            named.append(mount)
+        if mount.kind not in _NAMED_MOUNT_KINDS or not mount.source:
+            resolved.append(mount)
             continue
         spec = specs.get(mount.source)
         if spec is None:
@@ -74,12 +74,12 @@ def volume_plan(
                 Refusal.VOLUME_MISSING,
                 f"the leader did not send the volume {mount.source} of project {parts.project}",
             )
-        named.append(replace(mount, source=spec.name))
+        resolved.append(replace(mount, source=spec.name))
         if spec.name in creatable and not spec.external:
-            make[spec.name] = volume_request(spec, parts.project, cluster_id)
+            to_create[spec.name] = volume_request(spec, parts.project, cluster_id)
         else:
-            need[spec.name] = None
-    return VolumePlan(tuple(named), tuple(make.values()), tuple(need))
+            required[spec.name] = None
+    return VolumePlan(tuple(resolved), tuple(to_create.values()), tuple(required))
 
 
 def volume_request(spec: VolumeSpec, project: str, cluster_id: ClusterId) -> VolumeRequest:

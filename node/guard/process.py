@@ -70,7 +70,7 @@ def end(container_id: str, number: int) -> bool:
         with contextlib.suppress(ProcessLookupError):
             handle = os.pidfd_open(pid)
             try:
-                if _belongs_to(pid, container_id):  # the pid may have been reused
+                if _is_in_container(pid, container_id):  # the pid may have been reused
                     signal.pidfd_send_signal(handle, number)
             finally:
                 os.close(handle)
@@ -80,12 +80,12 @@ def end(container_id: str, number: int) -> bool:
 def _list_processes(container_id: str) -> Iterator[tuple[int, int]]:
     """Yield (start time, pid) for each process of a container."""
     for name in os.listdir("/proc"):
-        if name.isdecimal() and _belongs_to(int(name), container_id):
+        if name.isdecimal() and _is_in_container(int(name), container_id):
             with contextlib.suppress(OSError), open(f"/proc/{name}/stat", "rb") as file:
                 yield int(file.read().rpartition(b")")[2].split()[19]), int(name)
 
 
-def _belongs_to(pid: int, container_id: str) -> bool:
+def _is_in_container(pid: int, container_id: str) -> bool:
     try:
         with open(f"/proc/{pid}/cgroup", "rb") as file:  # names there may be any bytes
             return container_id.encode() in file.read()
@@ -93,18 +93,18 @@ def _belongs_to(pid: int, container_id: str) -> bool:
         return False
 
 
-def _clock_s() -> float:
+def _boottime_s() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-def _read(path: str) -> dict[str, tuple[float, int]] | None:
+def _read_deadlines(path: str) -> dict[str, tuple[float, int]] | None:
     """Return the guarded containers, or None if the file is gone or long expired."""
     try:
         with open(path, encoding="utf-8") as file:
             tasks: list[dict[str, Any]] = json.load(file)["tasks"]
     except FileNotFoundError:
         return None
-    if all(task["until_s"] + LINGER_S < _clock_s() for task in tasks):
+    if all(task["until_s"] + LINGER_S < _boottime_s() for task in tasks):
         return None
     return {
         task["container_id"]: (task["until_s"], task["stop_signal"])
@@ -113,14 +113,16 @@ def _read(path: str) -> dict[str, tuple[float, int]] | None:
     }
 
 
-def _watch(path: str) -> None:
+def _enforce_deadlines(path: str) -> None:
     """Enforce the deadlines for as long as the file has current ones."""
     signalled: set[str] = set()
-    while (containers := _read(path)) is not None:
-        due, next_s = find_due_signals(containers, signalled, _clock_s())
-        has_ended = [end(container_id, number) for container_id, number in due.items()]
+    while (containers := _read_deadlines(path)) is not None:
+        due, next_s = find_due_signals(containers, signalled, _boottime_s())
+        has_processes = [end(container_id, number) for container_id, number in due.items()]
         time.sleep(
-            RECHECK_INTERVAL_S if any(has_ended) else max(next_s - _clock_s(), RECHECK_INTERVAL_S)
+            RECHECK_INTERVAL_S
+            if any(has_processes)
+            else max(next_s - _boottime_s(), RECHECK_INTERVAL_S)
         )
 
 
@@ -130,9 +132,9 @@ def _daemonize() -> None:
         os._exit(0)
     os.setsid()
     os.chdir("/")
-    nowhere = os.open(os.devnull, os.O_RDWR)
+    devnull = os.open(os.devnull, os.O_RDWR)
     for number in range(3):
-        os.dup2(nowhere, number)
+        os.dup2(devnull, number)
     with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as file:
         file.write("-1000")
 
@@ -142,7 +144,7 @@ def main(directory: str) -> None:
     path = os.path.join(directory, FILE)
     lock = os.open(os.path.join(directory, LOCK), os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
     is_in_background = False
-    while _read(path) is not None:
+    while _read_deadlines(path) is not None:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -150,7 +152,7 @@ def main(directory: str) -> None:
         if not is_in_background:
             _daemonize()  # after locking, so the caller can rely on the lock
             is_in_background = True
-        _watch(path)
+        _enforce_deadlines(path)
         fcntl.flock(lock, fcntl.LOCK_UN)  # then the file is read again: it may be a new one
 
 

@@ -30,8 +30,11 @@ SMI_TIMEOUT_S: Final = 20.0  # without persistence mode it loads the driver firs
 _OUTPUT_BYTES_MAX: Final = 65_536
 _MIB: Final = 1024**2
 _DRIVER_DIRECTORY: Final = Path("/proc/driver/nvidia/gpus")
-_QUERY: Final = ("--query-gpu=uuid,name,memory.total", "--format=csv,noheader,nounits")
-_UUID: Final = re.compile(r"GPU-[0-9a-fA-F-]+")
+_SMI_QUERY_ARGUMENTS: Final = (
+    "--query-gpu=uuid,name,memory.total",
+    "--format=csv,noheader,nounits",
+)
+_GPU_UUID_PATTERN: Final = re.compile(r"GPU-[0-9a-fA-F-]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,16 +62,16 @@ class NvidiaGpus:
 
     def __init__(self, tool: str = "nvidia-smi", directory: Path = _DRIVER_DIRECTORY) -> None:
         """Set the tool's name, found on PATH, and the driver's directory."""
-        self._tool = tool
+        self._smi_command = tool
         self._directory = directory
 
     async def glance(self) -> GpuReading:
         """Return the GPUs of the driver's files."""
-        return GpuReading(await asyncio.to_thread(self._from_files))
+        return GpuReading(await asyncio.to_thread(self._read_driver_files))
 
     async def read(self) -> GpuReading:
         """Return the host's GPUs."""
-        tool = await asyncio.to_thread(shutil.which, self._tool)
+        tool = await asyncio.to_thread(shutil.which, self._smi_command)
         files = await self.glance()
         if tool is None:
             return files
@@ -77,7 +80,7 @@ class NvidiaGpus:
             return GpuReading(files.gpus, from_smi.problem)
         return from_smi
 
-    def _from_files(self) -> tuple[Gpu, ...]:
+    def _read_driver_files(self) -> tuple[Gpu, ...]:
         gpus = []
         with contextlib.suppress(OSError):
             for path in sorted(self._directory.glob("*/information"))[:GPUS_MAX]:
@@ -90,7 +93,7 @@ class NvidiaGpus:
         try:
             process = await asyncio.create_subprocess_exec(
                 tool,
-                *_QUERY,
+                *_SMI_QUERY_ARGUMENTS,
                 stdin=asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=asyncio.subprocess.STDOUT,
@@ -123,7 +126,7 @@ def gpus_from_smi(text: str) -> tuple[Gpu, ...]:
     for line in text.splitlines():
         uuid, _, rest = line.partition(",")
         name, _, memory = rest.rpartition(",")
-        if _UUID.fullmatch(uuid.strip()) and name.strip():
+        if _GPU_UUID_PATTERN.fullmatch(uuid.strip()) and name.strip():
             size = memory.strip()
             memory_bytes = int(size) * _MIB if size.isdecimal() else 0
             by_uuid[uuid.strip()] = Gpu(uuid.strip(), name.strip(), memory_bytes)
@@ -138,6 +141,6 @@ def gpu_from_information(text: str) -> Gpu | None:
         if separator:
             fields[name.strip()] = value.strip()
     uuid = fields.get("GPU UUID", "")
-    if not _UUID.fullmatch(uuid):
+    if not _GPU_UUID_PATTERN.fullmatch(uuid):
         return None
     return Gpu(uuid, fields.get("Model", "") or "GPU")

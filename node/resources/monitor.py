@@ -42,7 +42,7 @@ from dray.node.runtime.interface import EngineInfo, Runtime
 __all__ = ["LAG_THRESHOLD_S", "MEASURE_EVERY_S", "HostMonitor"]
 
 PORTS_MAX: Final = 64  # listening ports reported of one task
-_HEADER_BYTES: Final = 78  # of a packet without data: Ethernet, IPv4, TCP with usual options
+_PACKET_HEADER_BYTES: Final = 78  # of a packet without data: Ethernet, IPv4, TCP with usual options
 MEASURE_EVERY_S: Final = 5.0
 ENGINE_EVERY_S: Final = 5.0
 PING_TIMEOUT_S: Final = 5.0  # a ping takes no lock of the engine: only a hung one is so slow
@@ -52,7 +52,7 @@ LAG_CHECK_INTERVAL_S: Final = 1.0
 LAG_THRESHOLD_S: Final = 1.0  # how late the event loop may run before it is a fault
 LAG_FAULT_TTL_S: Final = 60.0
 INSPECT_CACHE_TTL_S: Final = 30.0  # the process id of a running container does not change
-_ROUND_BYTES: Final = 256 * 1024
+_MEMORY_ROUNDING_BYTES: Final = 256 * 1024
 
 
 class HostMonitor:
@@ -87,7 +87,7 @@ class HostMonitor:
             slots: Returns the slots of tasks.
         """
         self._runtime = runtime
-        self._containers = containers
+        self._get_container_ids = containers
         self._faults = faults
         self._clock = clock
         self._data_directory = data_folder
@@ -100,22 +100,22 @@ class HostMonitor:
         self._log = log
         self._slots = slots
         self.recent = RecentUsage()
-        self._reading: HostReading | None = None
+        self._host_reading: HostReading | None = None
         self._usage = NodeUsage()
-        self._groups: dict[str, ProcessGroup] = {}
-        self._readings: dict[TaskId, tuple[str, TaskReading]] = {}
+        self._cgroup_by_container: dict[str, ProcessGroup] = {}
+        self._last_reading_by_task: dict[TaskId, tuple[str, TaskReading]] = {}
         self._port_schedule = PortSchedule()
         self._ports: dict[str, tuple[int, ...]] = {}  # by container
-        self._replied: set[str] = set()  # containers
+        self._replied_container_ids: set[str] = set()  # containers
         self._task_usages: tuple[TaskUsage, ...] = ()
 
     # ---- results ---------------------------------------------------------------------------------
 
     def capacity(self) -> NodeCapacity:
         """Return the capacity for tasks. Call `measure` before."""
-        assert self._reading is not None, "nothing was measured yet"
-        reserve = reserve_of(self._reading, *self._reserve)
-        return capacity_of(self._reading, reserve, self.tasks_max, self._gpus.gpus)
+        assert self._host_reading is not None, "nothing was measured yet"
+        reserve = reserve_of(self._host_reading, *self._reserve)
+        return capacity_of(self._host_reading, reserve, self.tasks_max, self._gpus.gpus)
 
     def node_usage(self) -> NodeUsage:
         """Return the resource usage of the whole host."""
@@ -132,8 +132,8 @@ class HostMonitor:
         self.boot_id = self.boot_id or await asyncio.to_thread(read_boot_id)
         data = self.engine.data_root if self.engine is not None else ""
         reading = await asyncio.to_thread(read_host_counters, data, self._clock.monotonic_s())
-        self._usage = usage_of(self._reading, reading)
-        self._reading = reading
+        self._usage = usage_of(self._host_reading, reading)
+        self._host_reading = reading
         directories = [str(self._data_directory)]
         if self.engine is not None and self.engine.images_in_containerd:
             directories.insert(0, await asyncio.to_thread(containerd_folder))
@@ -154,60 +154,62 @@ class HostMonitor:
                 await self._clock.sleep(MEASURE_EVERY_S)
 
     async def _measure_tasks(self) -> None:
-        containers = dict(self._containers())
-        for container_id in self._groups.keys() - set(containers.values()):
-            del self._groups[container_id]
+        containers = dict(self._get_container_ids())
+        for container_id in self._cgroup_by_container.keys() - set(containers.values()):
+            del self._cgroup_by_container[container_id]
         for container_id in containers.values():
-            if container_id not in self._groups:
+            if container_id not in self._cgroup_by_container:
                 group = await self._find_group(container_id)
                 if group is not None:
-                    self._groups[container_id] = group
+                    self._cgroup_by_container[container_id] = group
         known = {
-            task_id: (container_id, self._groups[container_id])
+            task_id: (container_id, self._cgroup_by_container[container_id])
             for task_id, container_id in containers.items()
-            if container_id in self._groups
+            if container_id in self._cgroup_by_container
         }
         at_s = self._clock.monotonic_s()
         measured = await asyncio.to_thread(
             lambda: {task: read_task(group, at_s) for task, (_, group) in known.items()}
         )
         await self._measure_ports(at_s)
-        self._replied &= self._groups.keys()
+        self._replied_container_ids &= self._cgroup_by_container.keys()
         usages, readings = [], {}
         slots, used = self._slots(), dict[SlotKey, UsageSample]()
         for task_id in sorted(measured):
             reading, container_id = measured[task_id], known[task_id][0]
             if reading is None:
-                del self._groups[container_id]
+                del self._cgroup_by_container[container_id]
                 continue
-            before = self._readings.get(task_id)
+            before = self._last_reading_by_task.get(task_id)
             readings[task_id] = (container_id, reading)
             is_same = before is not None and before[0] == container_id
             last = before[1] if is_same and before else None
             if last is not None and _has_replied(last, reading):
-                self._replied.add(container_id)
+                self._replied_container_ids.add(container_id)
             usage = replace(
-                _task_usage(task_id, last, reading),
+                _compute_task_usage(task_id, last, reading),
                 listening_ports=self._ports.get(container_id, ()),
                 has_listening_ports=container_id in self._ports,
-                has_replied=container_id in self._replied,
+                has_replied=container_id in self._replied_container_ids,
             )
             usages.append(usage)
             if (slot := slots.get(task_id)) is not None:
                 now, other = _make_sample(usages[-1], last, reading), used.get(slot)
                 used[slot] = now if other is None else now.with_(other)  # an update may run two
-        self._readings = readings
+        self._last_reading_by_task = readings
         self._task_usages = tuple(usages)
-        machine = UsageSample(self._usage.cpu_millis, self._usage.memory_bytes)
-        self.recent.note(at_s, machine, used)
+        host_sample = UsageSample(self._usage.cpu_millis, self._usage.memory_bytes)
+        self.recent.note(at_s, host_sample, used)
 
     async def _measure_ports(self, now_s: float) -> None:
         """Read the listening ports of the containers that are due."""
-        due = self._port_schedule.take_due(self._groups, now_s)
-        self._ports = {name: ports for name, ports in self._ports.items() if name in self._groups}
+        due = self._port_schedule.take_due(self._cgroup_by_container, now_s)
+        self._ports = {
+            name: ports for name, ports in self._ports.items() if name in self._cgroup_by_container
+        }
         if due:
-            pids = {name: self._groups[name].pid for name in due}
-            self._ports |= await asyncio.to_thread(_read_ports, pids)
+            pids = {name: self._cgroup_by_container[name].pid for name in due}
+            self._ports |= await asyncio.to_thread(_read_listening_ports, pids)
 
     async def _find_group(self, container_id: str) -> ProcessGroup | None:
         try:
@@ -298,7 +300,7 @@ class HostMonitor:
                 self._faults.tell("lateness", {})
 
 
-def _read_ports(pids: Mapping[str, int]) -> dict[str, tuple[int, ...]]:
+def _read_listening_ports(pids: Mapping[str, int]) -> dict[str, tuple[int, ...]]:
     """Return the listening ports of containers, without those that have just ended."""
     ports = {}
     for container_id, pid in pids.items():
@@ -312,7 +314,7 @@ def _has_replied(before: TaskReading, now: TaskReading) -> bool:
 
     The kernel accepts and acknowledges for a program that hangs, but sends no data for it.
     """
-    headers_bytes = _HEADER_BYTES * (now.network_tx_packets - before.network_tx_packets)
+    headers_bytes = _PACKET_HEADER_BYTES * (now.network_tx_packets - before.network_tx_packets)
     has_sent_data = now.network_tx_bytes - before.network_tx_bytes > headers_bytes
     return now.connections > before.connections and has_sent_data
 
@@ -321,26 +323,26 @@ def _make_sample(usage: TaskUsage, before: TaskReading | None, now: TaskReading)
     """Return the use of a task with its traffic a second."""
     received = sent = 0
     if before is not None and now.at_s > before.at_s:
-        passed_s = now.at_s - before.at_s
-        received = round(max(0, now.network_rx_bytes - before.network_rx_bytes) / passed_s)
-        sent = round(max(0, now.network_tx_bytes - before.network_tx_bytes) / passed_s)
+        elapsed_s = now.at_s - before.at_s
+        received = round(max(0, now.network_rx_bytes - before.network_rx_bytes) / elapsed_s)
+        sent = round(max(0, now.network_tx_bytes - before.network_tx_bytes) / elapsed_s)
     return UsageSample(
         usage.cpu_millis, usage.memory_bytes, received, sent, usage.connections_millis
     )
 
 
-def _task_usage(task_id: TaskId, before: TaskReading | None, now: TaskReading) -> TaskUsage:
+def _compute_task_usage(task_id: TaskId, before: TaskReading | None, now: TaskReading) -> TaskUsage:
     """Return the use of a task, rounded so that noise causes no reports."""
     cpu_millis = connections_millis = 0
     if before is not None and now.at_s > before.at_s:
-        passed_s = now.at_s - before.at_s
-        cpu_millis = round(max(0, now.cpu_ns - before.cpu_ns) / passed_s / 1e6)
-        taken = max(0, now.connections - before.connections)
-        connections_millis = round(1000 * taken / passed_s)
+        elapsed_s = now.at_s - before.at_s
+        cpu_millis = round(max(0, now.cpu_ns - before.cpu_ns) / elapsed_s / 1e6)
+        accepted = max(0, now.connections - before.connections)
+        connections_millis = round(1000 * accepted / elapsed_s)
     return TaskUsage(
         task_id,
         cpu_millis=cpu_millis,
-        memory_bytes=round(now.memory_bytes / _ROUND_BYTES) * _ROUND_BYTES,
+        memory_bytes=round(now.memory_bytes / _MEMORY_ROUNDING_BYTES) * _MEMORY_ROUNDING_BYTES,
         network_rx_bytes=now.network_rx_bytes,
         network_tx_bytes=now.network_tx_bytes,
         block_read_bytes=now.block_read_bytes,

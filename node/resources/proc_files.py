@@ -30,16 +30,16 @@ __all__ = [
     "read_task",
 ]
 
-_PRESSURE = re.compile(r"some avg10=([0-9.]+)")
+_PRESSURE_PATTERN = re.compile(r"some avg10=([0-9.]+)")
 _FILE_BYTES_MAX: Final = 65_536
-_MOUNTS_BYTES_MAX: Final = 4_194_304  # a container has several, of 300 B each
-_CGROUPS: Final = Path("/sys/fs/cgroup")
+_MOUNTINFO_BYTES_MAX: Final = 4_194_304  # a container has several, of 300 B each
+_CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
 _CONTAINERD_CONFIG: Final = Path("/etc/containerd/config.toml")
 _CONTAINERD_DIRECTORY: Final = "/var/lib/containerd"
 
 
 def read_host_counters(engine_data: str, at_s: float) -> HostReading:
-    """Read the machine. Blocks for about a millisecond.
+    """Read the host's counters. Blocks for about a millisecond.
 
     Args:
         engine_data: Folder of Docker's data; empty: not known, the root file system is read.
@@ -66,7 +66,7 @@ def read_host_counters(engine_data: str, at_s: float) -> HostReading:
 
 
 def read_boot_id() -> str:
-    """Return the kernel's boot id, which changes with every start of the machine."""
+    """Return the kernel's boot id, which changes with every boot of the host."""
     return _read_text("/proc/sys/kernel/random/boot_id").strip()
 
 
@@ -86,7 +86,7 @@ def read_disk(path: str) -> DiskReading:
 
 
 def containerd_folder(config: Path = _CONTAINERD_CONFIG) -> str:
-    """Return the data folder of the machine's containerd, from its configuration or the default."""
+    """Return the data directory of the host's containerd: configured, or the default."""
     try:
         root = tomllib.loads(config.read_text(encoding="utf-8")).get("root")
     except (OSError, ValueError):
@@ -96,7 +96,7 @@ def containerd_folder(config: Path = _CONTAINERD_CONFIG) -> str:
 
 def _read_pressure(what: str) -> int:
     """Return a PSI average in thousandths; 0 if the kernel has none."""
-    match = _PRESSURE.match(_read_text(f"/proc/pressure/{what}"))
+    match = _PRESSURE_PATTERN.match(_read_text(f"/proc/pressure/{what}"))
     return round(float(match[1]) * 10) if match is not None else 0
 
 
@@ -148,7 +148,7 @@ def find_cgroup(pid: int) -> ProcessGroup | None:
     for line in _read_text(f"/proc/{pid}/cgroup").splitlines():
         _, controllers, path = line.split(":", 2)
         for controller in controllers.split(","):
-            directory = _CGROUPS / controller if controller else _CGROUPS
+            directory = _CGROUP_ROOT / controller if controller else _CGROUP_ROOT
             directories[controller] = directory / path.lstrip("/")
     if "memory" in directories and "cpuacct" in directories:
         pids = directories.get("pids", directories["memory"])
@@ -178,9 +178,9 @@ def find_cgroup(pid: int) -> ProcessGroup | None:
 def read_task(group: ProcessGroup, at_s: float) -> TaskReading | None:
     """Read the counters of a container; None: it has ended."""
     try:
-        cpu = _bytes(group.cpu)
-        memory = int(_bytes(group.memory))
-        stat = _bytes(group.memory_stat)
+        cpu = _read_bytes(group.cpu)
+        memory = int(_read_bytes(group.memory))
+        stat = _read_bytes(group.memory_stat)
         cpu_ns = _parse_counter(cpu, b"usage_usec") * 1000 if group.is_v2 else int(cpu)
     except (OSError, ValueError):
         return None
@@ -201,7 +201,7 @@ def read_task(group: ProcessGroup, at_s: float) -> TaskReading | None:
     )
 
 
-def _bytes(path: Path) -> bytes:
+def _read_bytes(path: Path) -> bytes:
     """Return the content of a small file, with as few system calls as possible."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -255,7 +255,7 @@ def _read_block_io(group: ProcessGroup) -> tuple[int, int]:
 def _read_or_empty(path: Path) -> bytes:
     """Return the content of a small file; empty if it cannot be read."""
     try:
-        return _bytes(path)
+        return _read_bytes(path)
     except OSError:
         return b""
 
@@ -264,10 +264,10 @@ def _read_mountinfo() -> str:
     """Return the kernel's list of mounts; empty if it cannot be read whole."""
     try:
         with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as file:
-            text = file.read(_MOUNTS_BYTES_MAX)
+            text = file.read(_MOUNTINFO_BYTES_MAX)
     except OSError:
         return ""
-    return text if len(text) < _MOUNTS_BYTES_MAX else ""
+    return text if len(text) < _MOUNTINFO_BYTES_MAX else ""
 
 
 def _read_text(path: str | Path) -> str:

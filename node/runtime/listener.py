@@ -25,7 +25,7 @@ class Listener:
         self._container_id = container_id
         self._backlog: deque[RuntimeEvent] = deque()
         self._changed = asyncio.Event()
-        self._is_ended = False
+        self._is_closed = False
         self._error: BaseException | None = None
 
     def put(self, event: RuntimeEvent) -> None:
@@ -40,7 +40,7 @@ class Listener:
 
     def end(self, error: BaseException | None = None) -> None:
         """End the queue; an error is raised in the listener."""
-        self._is_ended = True
+        self._is_closed = True
         self._error = error
         self._changed.set()
 
@@ -49,7 +49,7 @@ class Listener:
         while not self._backlog:
             if self._error is not None:
                 raise self._error
-            if self._is_ended:
+            if self._is_closed:
                 return None
             self._changed.clear()
             await self._changed.wait()

@@ -28,10 +28,10 @@ def find_directory(volume: str, mountpoint: str) -> str:
         )
     directory = os.path.realpath(mountpoint)
     try:
-        if os.path.isdir(aside := old_data_path(directory)):
-            os.rename(aside, staging_path(directory) if os.path.isdir(directory) else directory)
+        if os.path.isdir(old_path := old_data_path(directory)):
+            os.rename(old_path, staging_path(directory) if os.path.isdir(directory) else directory)
         os.close(os.open(directory, os.O_RDONLY | os.O_DIRECTORY))
-        mounts = _mount_points()
+        mounts = _read_mount_points()
     except OSError as error:
         raise FailedPrecondition(
             f"the node daemon cannot open {directory}, the data of {volume}: {error.strerror}",
@@ -69,7 +69,7 @@ def owner_offset(mountpoint: str) -> tuple[int, int]:
     return (int(match[1]), int(match[2])) if match else (0, 0)
 
 
-def _mount_points() -> list[str]:
+def _read_mount_points() -> list[str]:
     with open("/proc/self/mountinfo", "rb") as file:
         escaped = [line.split(b" ")[4] for line in file]
     return [

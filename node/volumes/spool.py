@@ -38,16 +38,16 @@ async def spool_chunks(
     with tempfile.SpooledTemporaryFile(MEMORY_BYTES_MAX, dir=str(directory)) as file:
         async for chunk in chunks:
             try:
-                has_space = await asyncio.to_thread(_append, file, chunk, directory)
+                has_space = await asyncio.to_thread(_append_and_check_space, file, chunk, directory)
             except OSError as error:
                 text = f"cannot store the upload in {directory}: {error.strerror}"
                 raise FailedPrecondition(f"{text}; nothing was copied") from error
             if not has_space:
                 break
-        yield _replay(file, chunks)
+        yield _replay_spooled_chunks(file, chunks)
 
 
-def _append(file: IO[bytes], chunk: bytes, directory: Path) -> bool:
+def _append_and_check_space(file: IO[bytes], chunk: bytes, directory: Path) -> bool:
     """Write a chunk, and return whether there is space for more."""
     file.write(chunk)
     file.flush()
@@ -57,7 +57,9 @@ def _append(file: IO[bytes], chunk: bytes, directory: Path) -> bool:
     return disk.free - file.tell() > free_bytes_min(disk.total)
 
 
-async def _replay(file: IO[bytes], rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+async def _replay_spooled_chunks(
+    file: IO[bytes], rest: AsyncIterator[bytes]
+) -> AsyncIterator[bytes]:
     await asyncio.to_thread(file.seek, 0)
     while chunk := await asyncio.to_thread(file.read, CHUNK_BYTES):
         yield chunk

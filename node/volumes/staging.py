@@ -52,7 +52,7 @@ def stage(archive: IO[bytes], directory: str, staging: str, owner_offset: tuple[
                 root = replace(entry, xattrs=xattrs)
                 continue
             with wrap_file_errors("write", entry.path):
-                digest = _create(tree, entry, chunks)
+                digest = _create_entry(tree, entry, chunks)
                 spool.write(replace(entry, xattrs=xattrs, digest=digest).encode())
         spool.write(root.encode())
 
@@ -66,7 +66,7 @@ def stage(archive: IO[bytes], directory: str, staging: str, owner_offset: tuple[
         _sync_file_system(spool.fileno())
         for entry in entries():
             with wrap_file_errors("read", entry.path):
-                if difference := _verify(tree, entry):
+                if difference := _describe_mismatch(tree, entry):
                     raise FailedPrecondition(f"the file system altered the copy: {difference}")
 
 
@@ -92,17 +92,17 @@ def swap(directory: str, staging: str) -> None:
 
 def _swap_in_steps(directory: str, staging: str) -> None:
     """Swap by three renames, as ZFS before 2.2 needs; `find_directory` undoes an unfinished one."""
-    aside = old_data_path(directory)
-    os.rename(directory, aside)
+    old_path = old_data_path(directory)
+    os.rename(directory, old_path)
     try:
         os.rename(staging, directory)
     except OSError:
-        os.rename(aside, directory)
+        os.rename(old_path, directory)
         raise
-    os.rename(aside, staging)
+    os.rename(old_path, staging)
 
 
-def _create(tree: Tree, entry: Entry, chunks: Iterable[Chunk]) -> str:
+def _create_entry(tree: Tree, entry: Entry, chunks: Iterable[Chunk]) -> str:
     """Create a file without its metadata; return the digest of a regular file's content."""
     if entry.kind is Kind.HARD_LINK:
         parent, name = os.path.split(tree.locate(entry.link))
@@ -167,7 +167,7 @@ def _sync_file_system(descriptor: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-def _verify(tree: Tree, expected: Entry) -> str:
+def _describe_mismatch(tree: Tree, expected: Entry) -> str:
     """Return how a file differs from its entry; empty: it does not."""
     if expected.kind is Kind.HARD_LINK:
         first, second = (os.lstat(tree.locate(path)) for path in (expected.link, expected.path))

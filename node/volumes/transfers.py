@@ -25,11 +25,11 @@ __all__ = ["VolumeTransfers"]
 
 PIECE_BYTES: Final = 65_536
 # UTF-8 mode: the names of files are decoded alike on all nodes, whatever their locale.
-_WORKER: Final = (sys.executable, "-P", "-X", "utf8", "-m", "dray.node.volumes.worker")
+_WORKER_COMMAND: Final = (sys.executable, "-P", "-X", "utf8", "-m", "dray.node.volumes.worker")
 
 
 @dataclass(frozen=True, slots=True)
-class _Location:
+class _VolumeLocation:
     """Where the files of a volume are, and the offset of their owners."""
 
     directory: str
@@ -43,7 +43,9 @@ class VolumeTransfers:
         """Start without transfers."""
         self._runtime = runtime
         self._log = log
-        self._active: list[tuple[str, bool]] = []  # volume, and whether it is being replaced
+        self._active_transfers: list[
+            tuple[str, bool]
+        ] = []  # volume, and whether it is being replaced
 
     async def check_project(self, target: VolumeTarget) -> None:
         """Check that a volume belongs to the project that the caller was authorised for.
@@ -51,7 +53,7 @@ class VolumeTransfers:
         Raises:
             NotFound: The project has no such volume here.
         """
-        if target.project and not await self._is_of_project(target):
+        if target.project and not await self._belongs_to_project(target):
             raise NotFound(f"project {target.project} has no volume {target.name} on this node")
 
     @contextlib.contextmanager
@@ -61,23 +63,25 @@ class VolumeTransfers:
         Raises:
             FailedPrecondition: Another transfer is in the way.
         """
-        if (name, True) in self._active or (is_exclusive and (name, False) in self._active):
+        if (name, True) in self._active_transfers or (
+            is_exclusive and (name, False) in self._active_transfers
+        ):
             raise FailedPrecondition(
                 f"another copy, backup, restore or move of volume {name} is running on this node",
                 hint="retry when it has finished",
             )
-        self._active.append((name, is_exclusive))
+        self._active_transfers.append((name, is_exclusive))
         try:
             yield
         finally:
-            self._active.remove((name, is_exclusive))
+            self._active_transfers.remove((name, is_exclusive))
 
     async def is_readable(self, target: VolumeTarget) -> bool:
         """Return whether a volume's files can be read without the engine."""
         await self.check_project(target)
         with self.lock(target.name):
             try:
-                await self._locate(target.name)
+                await self._locate_volume(target.name)
             except FailedPrecondition:
                 return False
         return True
@@ -91,8 +95,8 @@ class VolumeTransfers:
             yield MANIFEST_HEADER
         await self.check_project(target)
         with self.lock(target.name):
-            location = await self._locate(target.name)
-            async with _worker("manifest" if is_manifest else "archive", location) as process:
+            location = await self._locate_volume(target.name)
+            async with _run_worker("manifest" if is_manifest else "archive", location) as process:
                 assert process.stdout is not None
                 while piece := await process.stdout.read(PIECE_BYTES):
                     yield piece
@@ -119,27 +123,27 @@ class VolumeTransfers:
                 raise
 
     async def _replace_files(self, name: str, archive: AsyncIterator[bytes]) -> None:
-        location = await self._locate(name)
+        location = await self._locate_volume(name)
         await self._check_unused(name)
-        await self._sweep(location)
+        await self._remove_staging_directories(location)
         staging, is_staged = staging_path(location.directory), False
         try:
-            async with _worker("stage", location, staging) as process:
-                await _feed(process, archive)
+            async with _run_worker("stage", location, staging) as process:
+                await _write_worker_stdin(process, archive)
             await self._check_unused(name)
             is_staged = True
-            async with _worker("swap", location, staging):
+            async with _run_worker("swap", location, staging):
                 pass
         except BaseException as error:
             if isinstance(error, DrayError) and not is_staged:
                 error.hint = error.hint or "the volume was not changed"
             if not isinstance(error, asyncio.CancelledError):  # the daemon's stop cannot wait
-                await self._sweep(location)
+                await self._remove_staging_directories(location)
             raise
-        await self._keep_if_mounted(name, staging)
-        await self._sweep(location)
+        await self._keep_old_data_if_mounted(name, staging)
+        await self._remove_staging_directories(location)
 
-    async def _keep_if_mounted(self, name: str, old: str) -> None:
+    async def _keep_old_data_if_mounted(self, name: str, old: str) -> None:
         """Keep the old files if a container has started just before the swap: it writes to them."""
         users: tuple[str, ...] = ()
         with contextlib.suppress(DrayError):  # an engine that is down starts none
@@ -153,11 +157,11 @@ class VolumeTransfers:
                 hint="restart the service, then remove that directory",
             )
 
-    async def _sweep(self, location: _Location) -> None:
+    async def _remove_staging_directories(self, location: _VolumeLocation) -> None:
         """Remove staging directories, also those that a crash has left."""
         try:
             if await asyncio.to_thread(find_leftovers, location.directory):
-                async with _worker("sweep", location):
+                async with _run_worker("sweep", location):
                     pass
         except (DrayError, OSError) as error:
             self._log.warning("staging not removed", path=location.directory, error=str(error))
@@ -169,7 +173,7 @@ class VolumeTransfers:
                 f"volume {target.name} does not belong to a project of the cluster"
             )
         if await self._runtime.volume_exists(target.name):
-            if not await self._is_of_project(target):
+            if not await self._belongs_to_project(target):
                 raise FailedPrecondition(
                     f"volume {target.name} on this node does not belong to project {target.project}"
                 )
@@ -188,14 +192,14 @@ class VolumeTransfers:
             raise FailedPrecondition(refused.message)
         return True
 
-    async def _is_of_project(self, target: VolumeTarget) -> bool:
+    async def _belongs_to_project(self, target: VolumeTarget) -> bool:
         volumes = await self._runtime.volumes((LABEL_VOLUME_PROJECT, target.project))
         return any(volume.name == target.name for volume in volumes)
 
-    async def _locate(self, name: str) -> _Location:
+    async def _locate_volume(self, name: str) -> _VolumeLocation:
         mountpoint = await self._runtime.volume_directory(name)
         directory = await asyncio.to_thread(find_directory, name, mountpoint)
-        return _Location(directory, owner_offset(mountpoint))
+        return _VolumeLocation(directory, owner_offset(mountpoint))
 
     async def _users(self, name: str) -> tuple[str, ...]:
         volumes = (await self._runtime.storage(with_sizes=False)).volumes
@@ -207,8 +211,8 @@ class VolumeTransfers:
 
 
 @contextlib.asynccontextmanager
-async def _worker(
-    action: str, location: _Location, staging: str = ""
+async def _run_worker(
+    action: str, location: _VolumeLocation, staging: str = ""
 ) -> AsyncIterator[asyncio.subprocess.Process]:
     """Run a worker, and wait for it when the block ends; if the block fails it is killed.
 
@@ -219,7 +223,7 @@ async def _worker(
     pipe = asyncio.subprocess.PIPE
     try:
         process = await asyncio.create_subprocess_exec(
-            *_WORKER, *arguments, stdin=pipe, stdout=pipe, stderr=pipe
+            *_WORKER_COMMAND, *arguments, stdin=pipe, stdout=pipe, stderr=pipe
         )
     except OSError as error:
         raise FailedPrecondition(f"cannot start the process that copies: {error}") from error
@@ -244,7 +248,9 @@ async def _worker(
         raise DrayError(message, code=ErrorCode(code))
 
 
-async def _feed(process: asyncio.subprocess.Process, archive: AsyncIterator[bytes]) -> None:
+async def _write_worker_stdin(
+    process: asyncio.subprocess.Process, archive: AsyncIterator[bytes]
+) -> None:
     """Write an archive to a worker until it exits, which then reports the cause."""
     assert process.stdin is not None
     async for piece in archive:

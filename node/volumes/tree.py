@@ -41,9 +41,9 @@ FILE_TYPES: Final = {
     Kind.CHARACTER_DEVICE: stat.S_IFCHR,
     Kind.BLOCK_DEVICE: stat.S_IFBLK,
 }
-_KINDS: Final = {file_type: kind for kind, file_type in FILE_TYPES.items()}
+_KIND_BY_FILE_TYPE: Final = {file_type: kind for kind, file_type in FILE_TYPES.items()}
 # The attributes of `chattr` that change behaviour; the others tune one kind of file system.
-_FLAGS: Final = {
+_CHATTR_FLAG_BITS: Final = {
     "sync": 0x8,
     "schg": 0x10,  # immutable
     "sappnd": 0x20,  # append only
@@ -51,11 +51,11 @@ _FLAGS: Final = {
     "noatime": 0x80,
     "dirsync": 0x10000,
 }
-_GET_FLAGS: Final = 0x80006601 | struct.calcsize("l") << 16  # FS_IOC_GETFLAGS
-_SET_FLAGS: Final = 0x40006602 | struct.calcsize("l") << 16  # FS_IOC_SETFLAGS
-_UNSUPPORTED: Final = (errno.ENOTTY, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS)
-_VANISHED: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
-_DIRECTORY: Final = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW
+_FS_IOC_GETFLAGS: Final = 0x80006601 | struct.calcsize("l") << 16
+_FS_IOC_SETFLAGS: Final = 0x40006602 | struct.calcsize("l") << 16
+_UNSUPPORTED_ERRNOS: Final = (errno.ENOTTY, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS)
+_FILE_VANISHED_ERRNOS: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+_OPEN_DIRECTORY_FLAGS: Final = os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW
 
 
 @contextlib.contextmanager
@@ -83,8 +83,8 @@ class Tree:
     def __init__(self, directory: str, owner_offset: tuple[int, int] = (0, 0)) -> None:
         """Open the directory."""
         self.owner_offset = owner_offset
-        self._root = os.open(directory, _DIRECTORY)
-        self._parent = os.dup(self._root)
+        self._root_fd = os.open(directory, _OPEN_DIRECTORY_FLAGS)
+        self._parent_fd = os.dup(self._root_fd)
         self._parent_path = ""
 
     def __enter__(self) -> Self:
@@ -93,25 +93,25 @@ class Tree:
 
     def __exit__(self, *_: object) -> None:
         """Close it."""
-        os.close(self._parent)
-        os.close(self._root)
+        os.close(self._parent_fd)
+        os.close(self._root_fd)
 
     def locate(self, path: str, *, make_parents: bool = False) -> str:
         """Return a short name for a path, valid until the next call; only its end may be a link."""
         parent_path, _, name = path.rpartition("/")
         if parent_path != self._parent_path:
-            parent = os.dup(self._root)
+            parent = os.dup(self._root_fd)
             try:
                 for part in filter(None, parent_path.split("/")):
                     if make_parents:
                         with contextlib.suppress(FileExistsError):
                             os.mkdir(part, 0o755, dir_fd=parent)
-                    above, parent = parent, os.open(part, _DIRECTORY, dir_fd=parent)
+                    above, parent = parent, os.open(part, _OPEN_DIRECTORY_FLAGS, dir_fd=parent)
                     os.close(above)
-                parent, self._parent, self._parent_path = self._parent, parent, parent_path
+                parent, self._parent_fd, self._parent_path = self._parent_fd, parent, parent_path
             finally:
                 os.close(parent)
-        return f"/proc/self/fd/{self._parent}/{name or '.'}"
+        return f"/proc/self/fd/{self._parent_fd}/{name or '.'}"
 
     @contextlib.contextmanager
     def open(self, path: str) -> Iterator[tuple[Entry, os.stat_result, int]]:
@@ -122,12 +122,12 @@ class Tree:
             descriptor = os.open(location, os.O_PATH | os.O_NOFOLLOW)
             stack.callback(os.close, descriptor)
             status = os.fstat(descriptor)
-            kind = _KINDS[stat.S_IFMT(status.st_mode)]
+            kind = _KIND_BY_FILE_TYPE[stat.S_IFMT(status.st_mode)]
             flags = 0
             if kind in (Kind.FILE, Kind.DIRECTORY):
                 descriptor = os.open(f"/proc/self/fd/{descriptor}", os.O_RDONLY | os.O_NOATIME)
                 stack.callback(os.close, descriptor)
-                flags = _read_flags(descriptor)
+                flags = _read_chattr_flags(descriptor)
             uid, gid = status.st_uid - self.owner_offset[0], status.st_gid - self.owner_offset[1]
             if min(uid, gid) < 0:
                 raise OSError(errno.EOVERFLOW, "its owner is outside of the engine's userns-remap")
@@ -142,7 +142,7 @@ class Tree:
                 size_bytes=status.st_size if kind is Kind.FILE else 0,
                 device=(os.major(status.st_rdev), os.minor(status.st_rdev)),
                 xattrs=_read_xattrs(location),
-                flags=tuple(name for name, bit in _FLAGS.items() if flags & bit),
+                flags=tuple(name for name, bit in _CHATTR_FLAG_BITS.items() if flags & bit),
                 atime_ns=status.st_atime_ns,
             )
             yield entry, status, descriptor
@@ -162,7 +162,7 @@ class Tree:
                         entry, status, descriptor = stack.enter_context(self.open(path))
                         names = os.listdir(descriptor) if entry.kind is Kind.DIRECTORY else []
                     except OSError as error:
-                        if path and error.errno in _VANISHED:
+                        if path and error.errno in _FILE_VANISHED_ERRNOS:
                             continue
                         raise
                 pending += (os.path.join(path, name) for name in sorted(names, reverse=True))
@@ -214,10 +214,12 @@ def read_chunks(descriptor: int, extents: Iterable[tuple[int, int]]) -> Iterator
 
 def write_flags(descriptor: int, names: Iterable[str]) -> None:
     """Set these attributes of `chattr` and clear the others."""
-    old = _read_flags(descriptor)
-    new = old & ~sum(_FLAGS.values()) | sum(_FLAGS.get(name, 0) for name in set(names))
+    old = _read_chattr_flags(descriptor)
+    new = old & ~sum(_CHATTR_FLAG_BITS.values()) | sum(
+        _CHATTR_FLAG_BITS.get(name, 0) for name in set(names)
+    )
     if new != old:
-        fcntl.ioctl(descriptor, _SET_FLAGS, struct.pack("I4x", new))
+        fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, struct.pack("I4x", new))
 
 
 def remove_tree(directory: str) -> None:
@@ -236,11 +238,11 @@ def remove_tree(directory: str) -> None:
     os.rmdir(directory)
 
 
-def _read_flags(descriptor: int) -> int:
+def _read_chattr_flags(descriptor: int) -> int:
     try:
-        return int(struct.unpack("I4x", fcntl.ioctl(descriptor, _GET_FLAGS, bytes(8)))[0])
+        return int(struct.unpack("I4x", fcntl.ioctl(descriptor, _FS_IOC_GETFLAGS, bytes(8)))[0])
     except OSError as error:
-        if error.errno not in _UNSUPPORTED:
+        if error.errno not in _UNSUPPORTED_ERRNOS:
             raise
         return 0
 
@@ -249,7 +251,7 @@ def _read_xattrs(location: str) -> tuple[tuple[str, str], ...]:
     try:
         names = os.listxattr(location, follow_symlinks=False)
     except OSError as error:
-        if error.errno not in _UNSUPPORTED:
+        if error.errno not in _UNSUPPORTED_ERRNOS:
             raise
         return ()
     return tuple(

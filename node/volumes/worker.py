@@ -58,19 +58,19 @@ def main(action: str, directory: str, uid: str, gid: str, staging: str = "") -> 
                 for leftover in find_leftovers(directory):
                     remove_tree(leftover)
     except (DrayError, OSError) as error:
-        failure = _first_cause(error)
+        failure = _find_root_cause(error)
         with contextlib.suppress(OSError):
             print(json.dumps([failure.code.value, failure.message]), file=sys.stderr)
         return 1
     return 0
 
 
-def _first_cause(error: DrayError | OSError) -> DrayError:
+def _find_root_cause(error: DrayError | OSError) -> DrayError:
     """Return the error to report: on a full disk, closing a file fails after writing has."""
     if isinstance(error, DrayError):
         return error
     if isinstance(error.__context__, DrayError | OSError):
-        return _first_cause(error.__context__)
+        return _find_root_cause(error.__context__)
     return FailedPrecondition(f"cannot access the volume's directory: {error.strerror or error}")
 
 

@@ -136,8 +136,8 @@ def rebase_monotonic_times(state: TaskState, now: Now) -> TaskState:
     """Return the state with monotonic times of this boot, computed from wall-clock times."""
     wait_s = max(0.0, state.next_attempt_unix_s - now.unix_s) if state.next_attempt_unix_s else 0.0
     wait_until_at_s = math.inf if state.is_asleep else now.at_s + min(wait_s, BACKOFF_MAX_S)
-    later = now.at_s + START_DEADLINE_S if state.deadline_at_s is not None else None
-    return replace(state, wait_until_at_s=wait_until_at_s, deadline_at_s=later, tries=0)
+    deadline_at_s = now.at_s + START_DEADLINE_S if state.deadline_at_s is not None else None
+    return replace(state, wait_until_at_s=wait_until_at_s, deadline_at_s=deadline_at_s, tries=0)
 
 
 def _state_from_container(container: Container, now: Now) -> TaskState:

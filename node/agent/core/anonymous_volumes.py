@@ -44,10 +44,14 @@ def anonymous_targets(
         image_volumes: The `VOLUME` paths of its image.
         files: The paths of its configs and secrets.
     """
-    taken = {posixpath.normpath(path) for path in (*files, *(m.target for m in spec.mounts))}
+    mounted_paths = {
+        posixpath.normpath(path) for path in (*files, *(m.target for m in spec.mounts))
+    }
     declared = {posixpath.normpath(path) for path in image_volumes if path.startswith("/")}
-    own = {posixpath.normpath(mount.target) for mount in spec.mounts if _is_anonymous(mount)}
-    return sorted(own | (declared - taken))
+    spec_paths = {
+        posixpath.normpath(mount.target) for mount in spec.mounts if _is_writable_anonymous(mount)
+    }
+    return sorted(spec_paths | (declared - mounted_paths))
 
 
 def find_inherited_volume(work: AttemptSpec, target: str, volumes: Iterable[Volume]) -> str:
@@ -60,7 +64,7 @@ def find_inherited_volume(work: AttemptSpec, target: str, volumes: Iterable[Volu
         volume
         for volume in volumes
         if dict(volume.labels).get(LABEL_VOLUME_PROJECT) == slot.project
-        and (key := _key(volume)) is not None
+        and (key := _parse_volume_key(volume)) is not None
         and (key.service, key.target) == (slot.service, target)
         and (key.slot == slot.slot or work.entry.is_global)
     ]
@@ -80,22 +84,22 @@ def new_volume(work: AttemptSpec, target: str) -> VolumeRequest:
     digest = hashlib.sha256(f"{work.task.task_id}{target}".encode()).hexdigest()[:12]
     return VolumeRequest(
         f"{slot.project}_{slot.service}.{slot.slot}_anonymous-{digest}",
-        labels=string_map(labels | _owner_labels(work.identity, target)),
+        labels=string_map(labels | _build_owner_labels(work.identity, target)),
     )
 
 
 def with_volumes(mounts: Iterable[Mount], names: Mapping[str, str]) -> tuple[Mount, ...]:
     """Return the mounts with the volumes in `names`, by path, in place of anonymous ones."""
-    left = dict(names)
+    unmounted = dict(names)
     result = []
     for mount in mounts:
-        name = left.pop(posixpath.normpath(mount.target), "")
-        if name and _is_anonymous(mount):
+        name = unmounted.pop(posixpath.normpath(mount.target), "")
+        if name and _is_writable_anonymous(mount):
             options = mount.volume and replace(mount.volume, labels=())  # the volume has them
             result.append(replace(mount, source=name, volume=options))
         else:
             result.append(mount)
-    return (*result, *(Mount(MountKind.VOLUME, name, target) for target, name in left.items()))
+    return (*result, *(Mount(MountKind.VOLUME, name, target) for target, name in unmounted.items()))
 
 
 def labels_after_use(
@@ -109,10 +113,10 @@ def labels_after_use(
         known: That volume, if it has the cluster's label.
     """
     assert container.identity is not None, container
-    if known is not None and _key(known) is not None:
+    if known is not None and _parse_volume_key(known) is not None:
         labels = dict(known.labels)
     elif mount.is_anonymous:  # created by Docker, for a container of an earlier release
-        labels = _owner_labels(container.identity, mount.target)
+        labels = _build_owner_labels(container.identity, mount.target)
     else:
         return None
     last_unix_s = max(container.started_unix_s, container.finished_unix_s)
@@ -121,7 +125,7 @@ def labels_after_use(
     return labels
 
 
-def _owner_labels(identity: ContainerIdentity, target: str) -> dict[str, str]:
+def _build_owner_labels(identity: ContainerIdentity, target: str) -> dict[str, str]:
     slot = identity.slot
     key = AnonymousKey(slot.service, slot.slot, identity.task_id[:TASK_ID_LENGTH], target)
     return {
@@ -131,10 +135,10 @@ def _owner_labels(identity: ContainerIdentity, target: str) -> dict[str, str]:
     }
 
 
-def _key(volume: Volume) -> AnonymousKey | None:
+def _parse_volume_key(volume: Volume) -> AnonymousKey | None:
     return parse_anonymous_key(dict(volume.labels).get(LABEL_VOLUME_KEY, ""))
 
 
-def _is_anonymous(mount: Mount) -> bool:
+def _is_writable_anonymous(mount: Mount) -> bool:
     """Return whether a mount is an anonymous volume that can get data; a read-only one cannot."""
     return mount.kind is MountKind.VOLUME and not mount.source and not mount.read_only

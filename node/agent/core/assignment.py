@@ -38,7 +38,7 @@ __all__ = [
 
 TASKS_MAX: Final = 508  # tasks of a node: the usable addresses of its /23 subnet
 
-_Revision = tuple[ServiceKey, ServiceRevision]
+_RevisionKey = tuple[ServiceKey, ServiceRevision]
 
 
 @dataclass(frozen=True)
@@ -59,12 +59,12 @@ class AssignedTasks:
         return {task.task_id: task for task in self.assignment.tasks}
 
     @functools.cached_property
-    def _entries(self) -> Mapping[_Revision, TaskSpecEntry]:
+    def _specs_by_revision(self) -> Mapping[_RevisionKey, TaskSpecEntry]:
         return {(entry.service, entry.service_revision): entry for entry in self.assignment.specs}
 
     def entry(self, task: TaskAssignment) -> TaskSpecEntry:
         """Return the specification of a task's service revision."""
-        return self._entries[(task.slot.service_key, task.service_revision)]
+        return self._specs_by_revision[(task.slot.service_key, task.service_revision)]
 
     def parts(self, project: str) -> ProjectParts:
         """Return the networks, volumes and contents of a project; none if the leader sent none."""
@@ -131,7 +131,7 @@ def accept(
             RejectionKind.TOO_LARGE,
             f"it has {len(assignment.tasks)} tasks, the limit is {TASKS_MAX}",
         )
-    known = _known_specs(held, assignment)
+    known = _merge_known_specs(held, assignment)
     needed = sorted({(t.slot.service_key, t.service_revision) for t in assignment.tasks})
     missing = [key for key in needed if key not in known]
     if missing:
@@ -157,10 +157,12 @@ def _format_version(assignment: Assignment) -> str:
     return f"epoch {epoch.generation}/{epoch.create_revision}, revision {assignment.mod_revision}"
 
 
-def _known_specs(held: AssignmentContext, assignment: Assignment) -> dict[_Revision, TaskSpecEntry]:
+def _merge_known_specs(
+    context: AssignmentContext, assignment: Assignment
+) -> dict[_RevisionKey, TaskSpecEntry]:
     """Return all known specs; those of the message take precedence."""
-    before = held.assigned.assignment.specs if held.assigned is not None else ()
-    all_specs = (*before, *held.specs, *assignment.specs)
+    before = context.assigned.assignment.specs if context.assigned is not None else ()
+    all_specs = (*before, *context.specs, *assignment.specs)
     return {(entry.service, entry.service_revision): entry for entry in all_specs}
 
 
@@ -209,19 +211,19 @@ def diff_assignment(
     )
     stop: list[TaskId] = []
     keep: list[TaskId] = []
-    lost: list[TaskId] = []
+    orphan_ids: list[TaskId] = []
     forget: list[TaskId] = []
     for task_id, state in known.items():
         task = tasks.get(task_id)
         if task is not None:
             (stop if task.stop else keep).append(task_id)
         elif task_id in former_orphans or (is_restored and not state.is_done):
-            lost.append(task_id)
+            orphan_ids.append(task_id)
         elif state.is_done:
             forget.append(task_id)
         else:
             stop.append(task_id)
-    return Change(start, tuple(stop), tuple(keep), tuple(lost), tuple(forget))
+    return Change(start, tuple(stop), tuple(keep), tuple(orphan_ids), tuple(forget))
 
 
 # ---- dependencies --------------------------------------------------------------------------------
@@ -262,7 +264,7 @@ def find_unmet_dependency(
     for dependency in dependencies:
         states = local.get(ServiceKey(project, dependency.service), [])
         states = [state for state in states if state.is_wanted]
-        if states and not any(_is_satisfied(dependency.condition, state) for state in states):
+        if states and not any(_is_condition_met(dependency.condition, state) for state in states):
             return f"waits for {dependency.service} {_CONDITION_PHRASES[dependency.condition]}"
     return ""
 
@@ -274,7 +276,7 @@ _CONDITION_PHRASES: Final = {
 }
 
 
-def _is_satisfied(condition: DependencyCondition, state: TaskState) -> bool:
+def _is_condition_met(condition: DependencyCondition, state: TaskState) -> bool:
     match condition:
         case DependencyCondition.STARTED:
             return state.state is AttemptState.RUNNING or state.state is AttemptState.COMPLETED

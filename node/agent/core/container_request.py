@@ -54,7 +54,7 @@ __all__ = [
     "services_shared_with",
 ]
 
-_SERVICE_MODE: Final = "service:"
+_SERVICE_MODE_PREFIX: Final = "service:"
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,13 +115,13 @@ def make_placeholder_attempt(
     cluster_id: ClusterId, node_name: str, task_id: TaskId, slot: SlotKey, attempt: int
 ) -> AttemptSpec:
     """Return a placeholder for an attempt with an unknown spec; enough to stop its container."""
-    nothing = TaskTemplate(ContainerSpec(ImageOptions("")))
+    empty_template = TaskTemplate(ContainerSpec(ImageOptions("")))
     revision = ServiceRevision(0)
     return AttemptSpec(
         cluster_id,
         node_name,
         TaskAssignment(task_id, slot, revision, NO_EPOCH, stop=True),
-        TaskSpecEntry(slot.service_key, revision, nothing),
+        TaskSpecEntry(slot.service_key, revision, empty_template),
         ProjectParts(slot.project),
         attempt,
     )
@@ -187,7 +187,7 @@ def container_request(
     )
     slot = work.task.slot
     # Docker refuses a host name if the UTS namespace is another container's or the host's.
-    has_name = network.name.startswith(("container:", "host")) or security.uts_mode == "host"
+    shares_hostname = network.name.startswith(("container:", "host")) or security.uts_mode == "host"
     # Programs ask Docker for their own container by their host name: it stays the engine's, the id.
     keeps_id = reaches_docker(template.container)
     hostname = f"{dns_label(slot.service)}-{slot.slot}"[-63:].lstrip("-")
@@ -198,19 +198,19 @@ def container_request(
             template.container,
             mounts=mounts,
             security=security,
-            labels=string_map(_swarm_labels(work) | dict(template.container.labels)),
+            labels=string_map(_build_swarm_labels(work) | dict(template.container.labels)),
         ),
         network=network,
         devices=device_requests(template.reservations.devices, work.task.gpu_ids),
         files=files,
-        hostname="" if has_name or keeps_id or template.container.hostname else hostname,
-        environment=string_map(_environment(work)),
+        hostname="" if shares_hostname or keeps_id or template.container.hostname else hostname,
+        environment=string_map(_build_dray_environment(work)),
         volumes_from=former,
         has_task_volumes=work.has_task_volumes,
     )
 
 
-def _swarm_labels(work: AttemptSpec) -> dict[str, str]:
+def _build_swarm_labels(work: AttemptSpec) -> dict[str, str]:
     """Return the labels by which dashboards and log collectors of Docker Swarm know containers."""
     slot = work.task.slot
     service = service_name(slot.project, slot.service)
@@ -234,29 +234,31 @@ def device_requests(
         devices: The requests of the spec.
         gpu_ids: The chosen GPUs, handed out to the requests in order; empty: none were chosen.
     """
-    left = list(gpu_ids)
-    named = []
+    unassigned_gpus = list(gpu_ids)
+    requests = []
     for device in devices:
         is_gpu = device.driver == "nvidia" or "gpu" in device.capabilities
-        if not is_gpu or device.device_ids or not left:
-            named.append(device)
+        if not is_gpu or device.device_ids or not unassigned_gpus:
+            requests.append(device)
             continue
-        count = len(left) if device.count < 0 else max(device.count, 1)
-        named.append(replace(device, count=0, device_ids=tuple(left[:count])))
-        del left[:count]
-    if left:  # reserved without a device request
-        named.append(DeviceRequest("nvidia", device_ids=tuple(left), capabilities=("gpu",)))
-    return tuple(named)
+        count = len(unassigned_gpus) if device.count < 0 else max(device.count, 1)
+        requests.append(replace(device, count=0, device_ids=tuple(unassigned_gpus[:count])))
+        del unassigned_gpus[:count]
+    if unassigned_gpus:  # reserved without a device request
+        requests.append(
+            DeviceRequest("nvidia", device_ids=tuple(unassigned_gpus), capabilities=("gpu",))
+        )
+    return tuple(requests)
 
 
 def _resolve_namespace_mode(mode: str, work: AttemptSpec, shared: Mapping[ServiceKey, str]) -> str:
-    if not mode.startswith(_SERVICE_MODE):
+    if not mode.startswith(_SERVICE_MODE_PREFIX):
         return mode
-    service = ServiceKey(work.task.slot.project, mode.removeprefix(_SERVICE_MODE))
+    service = ServiceKey(work.task.slot.project, mode.removeprefix(_SERVICE_MODE_PREFIX))
     return f"container:{shared[service]}"
 
 
-def _environment(work: AttemptSpec) -> dict[str, str]:
+def _build_dray_environment(work: AttemptSpec) -> dict[str, str]:
     """Return the `DRAY_…` variables of a container."""
     task, slot = work.task, work.task.slot
     epoch, revision = work.version

@@ -41,7 +41,7 @@ class Grants:
     def __init__(self) -> None:
         """Start without any."""
         self._claims: dict[TaskId, Claim] = {}
-        self._sent_at_s: dict[int, float] = {}
+        self._sent_at_s_by_sequence: dict[int, float] = {}
         self._sequence = 0
 
     @property
@@ -61,8 +61,8 @@ class Grants:
     def request(self, now_s: float, *, is_complete: bool) -> GrantRequest:
         """Return the request to send now."""
         self._sequence += 1
-        self._sent_at_s[self._sequence] = now_s
-        self._sent_at_s.pop(self._sequence - UNANSWERED_MAX, None)
+        self._sent_at_s_by_sequence[self._sequence] = now_s
+        self._sent_at_s_by_sequence.pop(self._sequence - UNANSWERED_MAX, None)
         claims = tuple(
             GrantClaim(task_id, claim.slot, is_held=claim.until_s > now_s)
             for task_id, claim in sorted(self._claims.items())
@@ -71,7 +71,7 @@ class Grants:
 
     def take(self, reply: GrantReply) -> None:
         """Apply the leader's reply; a reply to an unknown request changes nothing."""
-        sent_at_s = self._sent_at_s.pop(reply.sequence, None)
+        sent_at_s = self._sent_at_s_by_sequence.pop(reply.sequence, None)
         if sent_at_s is None:
             return
         for grant in reply.grants:

@@ -16,10 +16,12 @@ def has_new_image_source(
     """Return whether a task has another login for its registry, or a pin that it lacked."""
     if before is None or task_id not in before.tasks or task_id not in after.tasks:
         return False
-    return _image_source(before, task_id) != _image_source(after, task_id)
+    return _get_image_and_login_digest(before, task_id) != _get_image_and_login_digest(
+        after, task_id
+    )
 
 
-def _image_source(assigned: AssignedTasks, task_id: TaskId) -> tuple[str, bytes]:
+def _get_image_and_login_digest(assigned: AssignedTasks, task_id: TaskId) -> tuple[str, bytes]:
     """Return the image of a task, and the digest of its login."""
     task = assigned.tasks[task_id]
     reference = assigned.entry(task).template.container.image.reference

@@ -65,10 +65,12 @@ def remembered_peers(
         before: The peers that the previous daemon had.
         removed: Nodes that an operator removed for good.
     """
-    return tuple(peer for peer in before if peer.node_id not in removed and _is_unknown(view, peer))
+    return tuple(
+        peer for peer in before if peer.node_id not in removed and _is_unknown_to_gossip(view, peer)
+    )
 
 
-def _is_unknown(view: FactView, peer: NetworkPeer) -> bool:
+def _is_unknown_to_gossip(view: FactView, peer: NetworkPeer) -> bool:
     member = view.member(peer.node_id)
     if member is None:
         return True
@@ -84,7 +86,7 @@ def network_config(
     *,
     closed_ports: tuple[int, ...] = (),
 ) -> NetworkConfig:
-    """Return the configuration of the machine's network.
+    """Return the configuration of the node's network.
 
     Args:
         config: The node's configuration from the leader.

@@ -27,8 +27,8 @@ from dray.node.dns.core.zone import DnsClient
 
 __all__ = ["endpoint_of", "is_restarting_soon", "is_served", "list_dns_clients", "service_facts"]
 
-_EXPOSED: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
-_PORTS_MAX: Final = 64  # ports of one endpoint that are published
+_EXPOSE_PATTERN: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
+_PORTS_PER_ENDPOINT_MAX: Final = 64  # ports of one endpoint that are published
 _SERVING_STATES: Final = (AttemptState.RUNNING, AttemptState.STOPPING)
 RESTART_SOON_S: Final = 1.0  # a TCP client retransmits its SYN after this time
 FAILURES_MAX: Final = 3  # consecutive ones, after which the endpoint is no longer kept
@@ -59,13 +59,13 @@ def service_facts(
     return {
         service: ServiceFacts(
             entry.service_revision,
-            vip=_vip(assigned.parts(service.project), service.service),
+            vip=_find_service_vip(assigned.parts(service.project), service.service),
             published=tuple(port for port in entry.ports if port.mode is PublishMode.INGRESS),
             affinity=entry.client_ip_affinity,
             endpoints=tuple(
                 sorted(endpoints[service], key=lambda endpoint: (endpoint.slot, endpoint.task_id))
             ),
-            static=_static_addresses(entry, assigned.parts(service.project)),
+            static=_list_static_addresses(entry, assigned.parts(service.project)),
         )
         for service, entry in entries.items()
     }
@@ -101,22 +101,22 @@ def list_dns_clients(
         states: Its tasks.
     """
     clients: dict[str, DnsClient] = {}
-    of_revision: dict[
+    by_revision: dict[
         tuple[ServiceKey, ServiceRevision], DnsClient
     ] = {}  # the same for all replicas
     for state in states:
         task = assigned.tasks.get(state.task_id)
         if task is None or not state.address or state.is_ended:
             continue
-        key = (task.slot.service_key, task.service_revision)
-        asker = of_revision.get(key) or _dns_client(assigned, task)
-        of_revision[key] = asker
+        revision_key = (task.slot.service_key, task.service_revision)
+        client = by_revision.get(revision_key) or _build_dns_client(assigned, task)
+        by_revision[revision_key] = client
         for address in filter(None, (state.address, state.address6)):
-            clients[address] = asker
+            clients[address] = client
     return clients
 
 
-def _dns_client(assigned: AssignedTasks, task: TaskAssignment) -> DnsClient:
+def _build_dns_client(assigned: AssignedTasks, task: TaskAssignment) -> DnsClient:
     project, template = task.slot.project, assigned.entry(task).template
     names = {network.key: network.name for network in assigned.parts(project).networks}
     networks = frozenset(
@@ -126,7 +126,9 @@ def _dns_client(assigned: AssignedTasks, task: TaskAssignment) -> DnsClient:
     return DnsClient(project, networks, tuple(links), has_servers=bool(template.container.dns))
 
 
-def _static_addresses(entry: TaskSpecEntry, parts: ProjectParts) -> tuple[tuple[str, str], ...]:
+def _list_static_addresses(
+    entry: TaskSpecEntry, parts: ProjectParts
+) -> tuple[tuple[str, str], ...]:
     names = {network.key: network.name for network in parts.networks}
     addresses = {
         (names.get(attachment.network, attachment.network), attachment.ipv4_address)
@@ -136,7 +138,7 @@ def _static_addresses(entry: TaskSpecEntry, parts: ProjectParts) -> tuple[tuple[
     return tuple(sorted(addresses))
 
 
-def _vip(parts: ProjectParts, service: str) -> str:
+def _find_service_vip(parts: ProjectParts, service: str) -> str:
     return next(
         (address.vip for address in parts.service_addresses if address.service == service), ""
     )
@@ -171,7 +173,7 @@ def endpoint_of(
         address6=state.address6,
         health=state.health if is_served(state) else Health.STARTING,
         draining=state.state is AttemptState.STOPPING,
-        ports=_ports(entry),
+        ports=_list_endpoint_ports(entry),
         networks=tuple(sorted({network for network, _ in attached})),
         aliases=tuple(sorted(aliases)),
         share=next(
@@ -186,7 +188,7 @@ def endpoint_of(
     )
 
 
-def _ports(entry: TaskSpecEntry) -> tuple[EndpointPort, ...]:
+def _list_endpoint_ports(entry: TaskSpecEntry) -> tuple[EndpointPort, ...]:
     """Return the ports that the Compose file publishes or exposes."""
     ports: dict[tuple[int, str], EndpointPort] = {}
     for port in entry.ports:
@@ -195,10 +197,10 @@ def _ports(entry: TaskSpecEntry) -> tuple[EndpointPort, ...]:
         if known is None or (port.name and not known.name):
             ports[(port.target, protocol)] = EndpointPort(port.target, protocol, port.name)
     for text in entry.template.expose:
-        match = _EXPOSED.fullmatch(text)
+        match = _EXPOSE_PATTERN.fullmatch(text)
         if match is None:
             continue
         first, last, protocol = int(match[1]), int(match[2] or match[1]), match[3] or "tcp"
-        for number in range(first, min(last, first + _PORTS_MAX) + 1):
+        for number in range(first, min(last, first + _PORTS_PER_ENDPOINT_MAX) + 1):
             ports.setdefault((number, protocol), EndpointPort(number, protocol))
-    return tuple(ports[key] for key in sorted(ports)[:_PORTS_MAX])
+    return tuple(ports[key] for key in sorted(ports)[:_PORTS_PER_ENDPOINT_MAX])

@@ -24,15 +24,15 @@ __all__ = [
 ]
 
 DELAY_MAX_S: Final = 60.0  # Docker's own cap; a longer delay of the policy is kept
-DELAY_MIN_S: Final = 0.1  # Docker's own first pause
+DELAY_MIN_S: Final = 0.1  # Docker's own initial delay
 STABLE_AFTER_S: Final = 10.0  # Docker's own measure of a successful start
 EXITS_KEPT_MAX: Final = 200  # of one task; a policy's limit of attempts is below
-_DOUBLINGS_MAX: Final = 16
+_BACKOFF_DOUBLINGS_MAX: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
 class RestartIn:
-    """A new attempt starts after so many seconds."""
+    """A new attempt starts after `delay_s`."""
 
     delay_s: float
 
@@ -86,10 +86,10 @@ def decide_restart(
         within = f" within {policy.window_s:g} s" if policy.window_s > 0 else ""
         count = "once" if policy.attempts_max == 1 else f"{policy.attempts_max} times"
         return GiveUp(f"it was restarted {count}{within}, the limit of its policy")
-    return RestartIn(_backoff_s(policy, state, failures))
+    return RestartIn(_compute_backoff_s(policy, state, failures))
 
 
-def _backoff_s(policy: RestartPolicy, state: AttemptState, failures: int) -> float:
+def _compute_backoff_s(policy: RestartPolicy, state: AttemptState, failures: int) -> float:
     """Return the backoff before the next attempt, which grows up to the policy's delay.
 
     It starts at that delay if each attempt has a cost: attempts are limited and must outlast
@@ -97,10 +97,10 @@ def _backoff_s(policy: RestartPolicy, state: AttemptState, failures: int) -> flo
     """
     if not failures:
         return 0.0
-    first_s, most_s = DELAY_MIN_S, max(policy.delay_s or RestartPolicy().delay_s, DELAY_MIN_S)
+    first_s, max_s = DELAY_MIN_S, max(policy.delay_s or RestartPolicy().delay_s, DELAY_MIN_S)
     if policy.attempts_max is not None or state is AttemptState.REJECTED:
-        first_s, most_s = max(policy.delay_s, DELAY_MIN_S), max(policy.delay_s, DELAY_MAX_S)
-    return float(min(first_s * 2.0 ** min(failures - 1, _DOUBLINGS_MAX), most_s))
+        first_s, max_s = max(policy.delay_s, DELAY_MIN_S), max(policy.delay_s, DELAY_MAX_S)
+    return float(min(first_s * 2.0 ** min(failures - 1, _BACKOFF_DOUBLINGS_MAX), max_s))
 
 
 def has_run_stably(policy: RestartPolicy, ran_s: float) -> bool:

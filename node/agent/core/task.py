@@ -411,11 +411,13 @@ class Command:
     deadline_at_s: float | None = None
 
 
-_UNHEALTHY: Final = "its health check failed"
-_ASLEEP: Final = "sleeps until somebody connects"
-_RESTARTED: Final = "the machine was restarted"
-_LEASE_EXPIRED: Final = "the leader was out of reach for too long, and a singleton is stopped then"
-_COMMANDS: Final[Mapping[AttemptState, CommandKind]] = MappingProxyType(
+_UNHEALTHY_REASON: Final = "its health check failed"
+_SCALED_TO_ZERO_REASON: Final = "sleeps until somebody connects"
+_REBOOT_REASON: Final = "the machine was restarted"
+_LEASE_EXPIRED_REASON: Final = (
+    "the leader was out of reach for too long, and a singleton is stopped then"
+)
+_COMMAND_BY_STATE: Final[Mapping[AttemptState, CommandKind]] = MappingProxyType(
     {
         _Attempt.PENDING: CommandKind.WAIT,
         _Attempt.PULLING: CommandKind.PULL,
@@ -433,7 +435,7 @@ _COMMANDS: Final[Mapping[AttemptState, CommandKind]] = MappingProxyType(
 
 def command(state: TaskState) -> Command:
     """Return the command for a state."""
-    kind = _COMMANDS[state.state]
+    kind = _COMMAND_BY_STATE[state.state]
     if kind is CommandKind.REST and state.next_attempt_unix_s:
         kind = CommandKind.WAIT
     return Command(kind, state.wait_until_at_s, state.deadline_at_s)
@@ -463,7 +465,7 @@ def restarts_immediately(state: TaskState, rules: TaskRules, now: Now) -> bool:
     )
 
 
-def _enter(state: TaskState, to: AttemptState, now: Now, reason: str = "") -> TaskState:
+def _enter_state(state: TaskState, to: AttemptState, now: Now, reason: str = "") -> TaskState:
     """Return the attempt in another state, with the fields of the old state reset."""
     return replace(
         state,
@@ -477,14 +479,14 @@ def _enter(state: TaskState, to: AttemptState, now: Now, reason: str = "") -> Ta
     )
 
 
-def _on_wait_over(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_wait_elapsed(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, WaitOver)
-    return _enter(state, _Attempt.PULLING, now)
+    return _enter_state(state, _Attempt.PULLING, now)
 
 
 def _on_image_ready(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, ImageReady)
-    entered = _enter(state, _Attempt.CREATING, now)
+    entered = _enter_state(state, _Attempt.CREATING, now)
     return replace(
         entered, image_digest=event.image_digest, deadline_at_s=now.at_s + START_DEADLINE_S
     )
@@ -493,7 +495,7 @@ def _on_image_ready(state: TaskState, event: Event, _rules: TaskRules, now: Now)
 def _on_created(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, ContainerCreated)
     return replace(
-        _enter(state, _Attempt.STARTING, now, event.remark),
+        _enter_state(state, _Attempt.STARTING, now, event.remark),
         remark=event.remark,
         container_id=event.container_id,
         address=event.address,
@@ -503,7 +505,7 @@ def _on_created(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> 
 
 def _on_started(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, ContainerStarted)
-    entered = _enter(state, _Attempt.RUNNING, now, state.remark)
+    entered = _enter_state(state, _Attempt.RUNNING, now, state.remark)
     running = replace(
         entered,
         started_unix_s=event.started_unix_s,
@@ -515,17 +517,17 @@ def _on_started(state: TaskState, event: Event, rules: TaskRules, now: Now) -> T
     return running
 
 
-def _on_unwanted_before_create(
+def _on_stop_requested_before_create(
     state: TaskState, event: Event, _rules: TaskRules, now: Now
 ) -> TaskState:
     """Stop an attempt that has no container yet."""
     assert isinstance(event, Wanted)
     if event.is_wanted or not state.is_wanted:
         return state
-    return replace(_enter(state, _Attempt.STOPPED, now), is_wanted=False)
+    return replace(_enter_state(state, _Attempt.STOPPED, now), is_wanted=False)
 
 
-def _on_unwanted(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_stop_requested(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     """Stop an attempt whose container may run, or is being created."""
     assert isinstance(event, Wanted)
     if event.is_wanted or not state.is_wanted:
@@ -533,7 +535,7 @@ def _on_unwanted(state: TaskState, event: Event, _rules: TaskRules, now: Now) ->
     return replace(_enter_stopping(state, StopCause.ORDERED, now), is_wanted=False)
 
 
-def _on_unwanted_after_stop(
+def _on_stop_requested_after_exit(
     state: TaskState, event: Event, _rules: TaskRules, _now: Now
 ) -> TaskState:
     """Rule out further attempts of a task whose attempt is ending or over."""
@@ -544,13 +546,13 @@ def _on_unwanted_after_stop(
 
 
 def _enter_stopping(state: TaskState, cause: StopCause, now: Now, reason: str = "") -> TaskState:
-    entered = _enter(state, _Attempt.STOPPING, now, reason)
+    entered = _enter_state(state, _Attempt.STOPPING, now, reason)
     return replace(entered, stop_cause=cause, deadline_at_s=None)
 
 
 def _on_host_shutdown(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, HostShuttingDown)
-    return _enter_stopping(state, StopCause.MACHINE, now, _RESTARTED)
+    return _enter_stopping(state, StopCause.MACHINE, now, _REBOOT_REASON)
 
 
 def _on_idle(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
@@ -558,10 +560,10 @@ def _on_idle(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> Tas
     return _enter_stopping(state, StopCause.IDLE, now, "nobody connects to it")
 
 
-def _enter_sleep(state: TaskState, now: Now) -> TaskState:
+def _enter_scaled_to_zero(state: TaskState, now: Now) -> TaskState:
     """End an idle attempt successfully; the next one starts with the next connection."""
     return replace(
-        _enter(state, _Attempt.COMPLETED, now, _ASLEEP),
+        _enter_state(state, _Attempt.COMPLETED, now, _SCALED_TO_ZERO_REASON),
         failures=0,
         short_runs_s=(),
         deadline_at_s=None,
@@ -570,7 +572,9 @@ def _enter_sleep(state: TaskState, now: Now) -> TaskState:
     )
 
 
-def _on_connection(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_connection_arrived(
+    state: TaskState, event: Event, _rules: TaskRules, now: Now
+) -> TaskState:
     assert isinstance(event, ConnectionArrived)
     if not state.is_asleep:
         return state
@@ -579,7 +583,7 @@ def _on_connection(state: TaskState, event: Event, _rules: TaskRules, now: Now) 
     )
 
 
-def _on_deadline(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _on_start_deadline(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, DeadlinePassed)
     last = f": {state.reason}" if state.reason else ""
     reason = f"it did not start within {START_DEADLINE_S:g} s{last}"
@@ -591,20 +595,20 @@ def _on_hook_failed(state: TaskState, event: Event, _rules: TaskRules, now: Now)
     return _enter_stopping(state, StopCause.HOOK_FAILED, now, event.reason)
 
 
-def _on_health(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
+def _on_health_observed(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, HealthObserved)
     is_unhealthy = state.state is _Attempt.RUNNING and event.health is Health.UNHEALTHY
-    if event.health is state.health and not (is_unhealthy and _stops_unhealthy(rules)):
+    if event.health is state.health and not (is_unhealthy and _should_stop_unhealthy(rules)):
         return state
-    seen = replace(state, health=event.health)
+    updated = replace(state, health=event.health)
     if state.state is not _Attempt.RUNNING:
-        return seen
+        return updated
     if event.health is Health.UNHEALTHY:
-        return _handle_unhealthy(seen, event.check_failure, rules, now)
-    return replace(seen, reason=state.remark)
+        return _handle_unhealthy(updated, event.check_failure, rules, now)
+    return replace(updated, reason=state.remark)
 
 
-def _stops_unhealthy(rules: TaskRules) -> bool:
+def _should_stop_unhealthy(rules: TaskRules) -> bool:
     """Return whether to stop an unhealthy container; not if the service would never restart."""
     return rules.is_job or rules.restart.condition is not RestartCondition.NONE
 
@@ -613,8 +617,8 @@ def _handle_unhealthy(
     state: TaskState, check_failure: str, rules: TaskRules, now: Now
 ) -> TaskState:
     """Stop an unhealthy container, unless it would not be restarted: it may still recover."""
-    reason = f"{_UNHEALTHY}: {check_failure}" if check_failure else _UNHEALTHY
-    if not _stops_unhealthy(rules):
+    reason = f"{_UNHEALTHY_REASON}: {check_failure}" if check_failure else _UNHEALTHY_REASON
+    if not _should_stop_unhealthy(rules):
         return replace(state, reason=reason[:REASON_LENGTH_MAX])
     return _enter_stopping(state, StopCause.UNHEALTHY, now, reason)
 
@@ -625,8 +629,8 @@ def _on_exited(state: TaskState, event: Event, rules: TaskRules, now: Now) -> Ta
     is_success = event.exit_code == 0 and event.is_own
     to = _Attempt.COMPLETED if is_success else _Attempt.FAILED
     ended = replace(state, exit_code=event.exit_code)
-    then = Now(now.at_s - event.late_s, now.unix_s - event.late_s)
-    return _end_attempt(ended, to, end_reason(event), rules, then, is_own=event.is_own)
+    exited_at = Now(now.at_s - event.late_s, now.unix_s - event.late_s)
+    return _end_attempt(ended, to, end_reason(event), rules, exited_at, is_own=event.is_own)
 
 
 def end_reason(event: ContainerEnded) -> str:
@@ -638,9 +642,9 @@ def end_reason(event: ContainerEnded) -> str:
 
 def _describe_exit(event: ContainerEnded) -> str:
     if event.is_reboot:
-        return _RESTARTED
+        return _REBOOT_REASON
     if event.has_lapsed:
-        return _LEASE_EXPIRED
+        return _LEASE_EXPIRED_REASON
     if event.oom_killed:
         return "it was killed: out of memory (raise its memory limit, or reduce its memory use)"
     if event.error:
@@ -660,7 +664,7 @@ def _on_container_gone(state: TaskState, event: Event, rules: TaskRules, now: No
     gone = replace(state, container_id="")
     reason = "its container was removed by somebody else"
     if event.is_reboot:
-        reason = _RESTARTED
+        reason = _REBOOT_REASON
     return _end_attempt(gone, _Attempt.FAILED, reason, rules, now, is_own=not event.is_reboot)
 
 
@@ -668,9 +672,9 @@ def _on_stopped(state: TaskState, event: Event, rules: TaskRules, now: Now) -> T
     """End an attempt whose container was stopped: on request, or because it had failed."""
     assert isinstance(event, ContainerStopped)
     if state.stop_cause is StopCause.IDLE and state.is_wanted:
-        return _enter_sleep(state, now)
+        return _enter_scaled_to_zero(state, now)
     if state.stop_cause in (StopCause.ORDERED, None) or not state.is_wanted:
-        return replace(_enter(state, _Attempt.STOPPED, now), deadline_at_s=None)
+        return replace(_enter_state(state, _Attempt.STOPPED, now), deadline_at_s=None)
     is_own = state.stop_cause is not StopCause.MACHINE
     is_late = state.stop_cause is StopCause.DEADLINE
     return _end_attempt(
@@ -692,7 +696,7 @@ def _on_step_refused(state: TaskState, event: Event, rules: TaskRules, now: Now)
         rules,
         now,
         is_own=True,
-        # A login is renewed, or a node that has the image returns.
+        # The credentials may be renewed, or a node that has the image may come back.
         is_passing=refused.retryable or refused.refusal is Refusal.IMAGE_DENIED,
     )
 
@@ -701,9 +705,9 @@ def _on_step_failed(state: TaskState, event: Event, _rules: TaskRules, now: Now)
     """Repeat the step; the start deadline is extended while the engine does not answer."""
     assert isinstance(event, StepFailed | StepRefused)
     reason = event.reason if isinstance(event, StepFailed) else event.refused.message
-    is_timed = state.deadline_at_s is not None
-    later = now.at_s + START_DEADLINE_S if is_timed else None
-    return replace(_schedule_retry(state, reason, now), deadline_at_s=later)
+    has_deadline = state.deadline_at_s is not None
+    deadline_at_s = now.at_s + START_DEADLINE_S if has_deadline else None
+    return replace(_schedule_retry(state, reason, now), deadline_at_s=deadline_at_s)
 
 
 def _schedule_retry(state: TaskState, reason: str, now: Now) -> TaskState:
@@ -739,14 +743,14 @@ def _end_attempt(
     """
     ran_s = now.unix_s - state.started_unix_s if state.started_unix_s else 0.0
     failures = 0 if not is_own or has_run_stably(rules.restart, ran_s) else state.failures + 1
-    ends = exits_in_window(rules.restart, state.ends_unix_s, now.unix_s)
+    exit_times = exits_in_window(rules.restart, state.ends_unix_s, now.unix_s)
     if is_own:
-        ends = (*ends, now.unix_s)[-EXITS_KEPT_MAX:]
+        exit_times = (*exit_times, now.unix_s)[-EXITS_KEPT_MAX:]
     has_crashed = is_own and to is not _Attempt.REJECTED
     runs_s = record_run(state.short_runs_s, ran_s, is_success=to is _Attempt.COMPLETED)
     ended = replace(
-        _enter(state, to, now, reason),
-        ends_unix_s=ends,
+        _enter_state(state, to, now, reason),
+        ends_unix_s=exit_times,
         failures=failures,
         deadline_at_s=None,
         short_runs_s=runs_s if has_crashed else (),
@@ -758,24 +762,24 @@ def _end_attempt(
         to,
         is_job=rules.is_job,
         failures=failures,
-        ends=len(ends),
+        ends=len(exit_times),
         is_passing=is_passing or not is_own,
     )
     match decision:
         case GiveUp(why):
-            both = "; ".join(part for part in (reason, why) if part)
-            return replace(ended, reason=both[:REASON_LENGTH_MAX])
+            full_reason = "; ".join(part for part in (reason, why) if part)
+            return replace(ended, reason=full_reason[:REASON_LENGTH_MAX])
         case RestartIn(delay_s):
-            pause_s = delay_s if is_own else 0.0
+            wait_s = delay_s if is_own else 0.0
             return replace(
                 ended,
-                wait_until_at_s=now.at_s + pause_s,
-                next_attempt_unix_s=now.unix_s + pause_s,
+                wait_until_at_s=now.at_s + wait_s,
+                next_attempt_unix_s=now.unix_s + wait_s,
                 restarts_total=state.restarts_total + has_crashed,
             )
 
 
-def _next_attempt(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
+def _begin_next_attempt(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     """Begin the next attempt, if one is due."""
     assert isinstance(event, WaitOver)
     if not state.next_attempt_unix_s or not state.is_wanted:
@@ -803,36 +807,36 @@ def _retry_pull(state: TaskState, _event: Event, rules: TaskRules, now: Now) -> 
     ):
         return state
     due = replace(state, next_attempt_unix_s=now.unix_s, failures=0)
-    return _next_attempt(due, WaitOver(), rules, now)
+    return _begin_next_attempt(due, WaitOver(), rules, now)
 
 
-_Handler: TypeAlias = Callable[[TaskState, Event, TaskRules, Now], TaskState]
+_TransitionHandler: TypeAlias = Callable[[TaskState, Event, TaskRules, Now], TaskState]
 
-_TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _Handler]] = MappingProxyType(
+_TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _TransitionHandler]] = MappingProxyType(
     {
-        (_Attempt.PENDING, WaitOver): _on_wait_over,
-        (_Attempt.PENDING, Wanted): _on_unwanted_before_create,
+        (_Attempt.PENDING, WaitOver): _on_wait_elapsed,
+        (_Attempt.PENDING, Wanted): _on_stop_requested_before_create,
         (_Attempt.PULLING, ImageReady): _on_image_ready,
         (_Attempt.PULLING, StepRefused): _on_step_refused,
         (_Attempt.PULLING, StepFailed): _on_step_failed,
-        (_Attempt.PULLING, Wanted): _on_unwanted_before_create,
+        (_Attempt.PULLING, Wanted): _on_stop_requested_before_create,
         (_Attempt.CREATING, ContainerCreated): _on_created,
         (_Attempt.CREATING, StepRefused): _on_step_refused,
         (_Attempt.CREATING, StepFailed): _on_step_failed,
-        (_Attempt.CREATING, DeadlinePassed): _on_deadline,
-        (_Attempt.CREATING, Wanted): _on_unwanted,
+        (_Attempt.CREATING, DeadlinePassed): _on_start_deadline,
+        (_Attempt.CREATING, Wanted): _on_stop_requested,
         (_Attempt.CREATING, HostShuttingDown): _on_host_shutdown,
         (_Attempt.STARTING, ContainerStarted): _on_started,
         (_Attempt.STARTING, HookFailed): _on_hook_failed,
-        (_Attempt.STARTING, HealthObserved): _on_health,
+        (_Attempt.STARTING, HealthObserved): _on_health_observed,
         (_Attempt.STARTING, ContainerEnded): _on_exited,
         (_Attempt.STARTING, ContainerGone): _on_container_gone,
         (_Attempt.STARTING, StepRefused): _on_step_refused,
         (_Attempt.STARTING, StepFailed): _on_step_failed,
-        (_Attempt.STARTING, DeadlinePassed): _on_deadline,
-        (_Attempt.STARTING, Wanted): _on_unwanted,
+        (_Attempt.STARTING, DeadlinePassed): _on_start_deadline,
+        (_Attempt.STARTING, Wanted): _on_stop_requested,
         (_Attempt.STARTING, HostShuttingDown): _on_host_shutdown,
-        (_Attempt.RUNNING, HealthObserved): _on_health,
+        (_Attempt.RUNNING, HealthObserved): _on_health_observed,
         (_Attempt.RUNNING, ContainerEnded): _on_exited,
         (_Attempt.RUNNING, ContainerGone): _on_container_gone,
         (_Attempt.RUNNING, StepFailed): _on_step_failed,
@@ -840,20 +844,20 @@ _TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _Handler]] = MappingProxy
             _Attempt.RUNNING,
             StepRefused,
         ): _on_step_failed,  # it may run: only its end ends the attempt
-        (_Attempt.RUNNING, Wanted): _on_unwanted,
+        (_Attempt.RUNNING, Wanted): _on_stop_requested,
         (_Attempt.RUNNING, HostShuttingDown): _on_host_shutdown,
         (_Attempt.RUNNING, BecameIdle): _on_idle,
         (_Attempt.STOPPING, ContainerStopped): _on_stopped,
         (_Attempt.STOPPING, StepFailed): _on_step_failed,
         (_Attempt.STOPPING, StepRefused): _on_step_failed,
-        (_Attempt.STOPPING, Wanted): _on_unwanted_after_stop,
-        (_Attempt.COMPLETED, Wanted): _on_unwanted_after_stop,
-        (_Attempt.COMPLETED, ConnectionArrived): _on_connection,
-        (_Attempt.FAILED, Wanted): _on_unwanted_after_stop,
-        (_Attempt.REJECTED, Wanted): _on_unwanted_after_stop,
-        (_Attempt.COMPLETED, WaitOver): _next_attempt,
-        (_Attempt.FAILED, WaitOver): _next_attempt,
-        (_Attempt.REJECTED, WaitOver): _next_attempt,
+        (_Attempt.STOPPING, Wanted): _on_stop_requested_after_exit,
+        (_Attempt.COMPLETED, Wanted): _on_stop_requested_after_exit,
+        (_Attempt.COMPLETED, ConnectionArrived): _on_connection_arrived,
+        (_Attempt.FAILED, Wanted): _on_stop_requested_after_exit,
+        (_Attempt.REJECTED, Wanted): _on_stop_requested_after_exit,
+        (_Attempt.COMPLETED, WaitOver): _begin_next_attempt,
+        (_Attempt.FAILED, WaitOver): _begin_next_attempt,
+        (_Attempt.REJECTED, WaitOver): _begin_next_attempt,
         (_Attempt.REJECTED, ImageSourceChanged): _retry_pull,
     }
 )

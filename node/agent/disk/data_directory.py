@@ -32,7 +32,7 @@ from dray.node.interfaces import NetworkConfig
 
 __all__ = ["Disk", "load_or_create_node_id"]
 
-_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+_BOOT_ID_PATH: Final = Path("/proc/sys/kernel/random/boot_id")
 _Value = TypeVar("_Value")
 
 
@@ -51,12 +51,12 @@ class Disk:
     def __init__(self, directory: Path) -> None:
         """Set the directory; nothing is read or created yet."""
         self.folder = directory
-        self._lock = -1
-        self._problems: list[str] = []
+        self._lock_fd = -1
+        self._decode_errors: list[str] = []
 
     def take_problems(self) -> tuple[str, ...]:
         """Return the files that could not be decoded since the last call, with the reasons."""
-        problems, self._problems = tuple(self._problems), []
+        problems, self._decode_errors = tuple(self._decode_errors), []
         return problems
 
     def open(self, new_id: Callable[[], str], unix_s: float) -> Identity:
@@ -70,8 +70,8 @@ class Disk:
             The node's identity, with the new boot number: max(previous + 1, Unix seconds).
         """
         make_directory(self.folder)
-        if self._lock < 0:
-            self._lock = lock_directory(self.folder)
+        if self._lock_fd < 0:
+            self._lock_fd = lock_directory(self.folder)
         stored = self._read_identity()
         if stored is None:
             stored = Identity(NodeId(new_id()), 0)
@@ -81,9 +81,9 @@ class Disk:
 
     def close(self) -> None:
         """Release the lock on the directory."""
-        if self._lock >= 0:
-            os.close(self._lock)
-            self._lock = -1
+        if self._lock_fd >= 0:
+            os.close(self._lock_fd)
+            self._lock_fd = -1
 
     def write_identity(self, identity: Identity) -> None:
         """Store the node's identity."""
@@ -91,7 +91,7 @@ class Disk:
 
     def read_config(self) -> NodeConfig | None:
         """Return the node's configuration; None: it never joined a cluster."""
-        return self._read("config.json", unpack_config)
+        return self._read_and_decode("config.json", unpack_config)
 
     def write_config(self, config: NodeConfig) -> None:
         """Store the node's configuration."""
@@ -113,7 +113,7 @@ class Disk:
 
     def read_assignment(self) -> AssignedTasks | None:
         """Return the tasks assigned last; None: what the node should run is *unknown*."""
-        return self._read("assignment.json", unpack_assignment)
+        return self._read_and_decode("assignment.json", unpack_assignment)
 
     def write_assignment(self, assigned: AssignedTasks) -> None:
         """Store the assigned tasks."""
@@ -121,7 +121,7 @@ class Disk:
 
     def read_tasks(self) -> TaskFile:
         """Return the stored tasks."""
-        return self._read("tasks.json", unpack_tasks) or TaskFile()
+        return self._read_and_decode("tasks.json", unpack_tasks) or TaskFile()
 
     def write_tasks(self, data: bytes) -> None:
         """Store the tasks, encoded by `pack_tasks`."""
@@ -129,7 +129,7 @@ class Disk:
 
     def boot_id(self) -> str:
         """Return the kernel's boot id, which changes with every boot of the host."""
-        return _BOOT_ID.read_text(encoding="ascii").strip()
+        return _BOOT_ID_PATH.read_text(encoding="ascii").strip()
 
     def _read_identity(self) -> Identity | None:
         """Return the node's identity, from its configuration if its own file is broken.
@@ -146,23 +146,23 @@ class Disk:
             config = self.read_config()
             if config is None:
                 raise
-            self._set_aside("identity.json", error)
+            self._quarantine_file("identity.json", error)
             return Identity(config.record.node_id, 0, config.record.cluster_id)
 
-    def _read(self, name: str, unpack: Callable[[bytes], _Value]) -> _Value | None:
+    def _read_and_decode(self, name: str, unpack: Callable[[bytes], _Value]) -> _Value | None:
         data = read_file(self.folder / name)
         try:
             return None if data is None else unpack(data)
         except FailedPrecondition as error:
-            self._set_aside(name, error)
+            self._quarantine_file(name, error)
             return None
 
-    def _set_aside(self, name: str, error: FailedPrecondition) -> None:
+    def _quarantine_file(self, name: str, error: FailedPrecondition) -> None:
         path = self.folder / name
-        aside = path.with_name(f"{name}.unreadable")
+        quarantined = path.with_name(f"{name}.unreadable")
         with contextlib.suppress(OSError):  # the next write replaces it in any case
-            os.replace(path, aside)
-        self._problems.append(f"{path}: {error.message}; renamed to {aside.name}")
+            os.replace(path, quarantined)
+        self._decode_errors.append(f"{path}: {error.message}; renamed to {quarantined.name}")
 
 
 def load_or_create_node_id(directory: Path, unix_s: float) -> NodeId:

@@ -72,7 +72,7 @@ class TaskFile:
 def pack_identity(identity: Identity) -> bytes:
     """Encode the node's identity."""
     epoch = identity.epoch
-    return _dump(
+    return _dump_versioned_json(
         node_id=identity.node_id,
         life=identity.life,
         cluster_id=identity.cluster_id,
@@ -86,7 +86,7 @@ def unpack_identity(data: bytes) -> Identity:
     Raises:
         FailedPrecondition: It is malformed, or of a newer version.
     """
-    fields = _load(data, "the node's identity")
+    fields = _load_versioned_json(data, "the node's identity")
     try:
         epoch = fields["epoch"]
         cluster_id = fields["cluster_id"]
@@ -96,13 +96,13 @@ def unpack_identity(data: bytes) -> Identity:
             None if cluster_id is None else ClusterId(str(cluster_id)),
             None if epoch is None else Epoch(int(epoch[0]), int(epoch[1])),
         )
-    except _MALFORMED as error:
+    except _DECODE_ERRORS as error:
         raise _make_corruption_error("the node's identity", error) from error
 
 
 def pack_config(config: NodeConfig) -> bytes:
     """Encode the node's configuration, which contains the keys of gossip."""
-    return _dump(
+    return _dump_versioned_json(
         cluster=_to_base64(to_bytes(config.cluster)),
         record=_to_base64(to_bytes(config.record)),
         keyring=[_to_base64(to_bytes(key)) for key in config.keyring],
@@ -119,7 +119,7 @@ def unpack_config(data: bytes) -> NodeConfig:
         FailedPrecondition: It is malformed, or of a newer version.
     """
     what = "the node's configuration"
-    fields = _load(data, what)
+    fields = _load_versioned_json(data, what)
     try:
         return NodeConfig(
             from_bytes(_from_base64(fields["cluster"]), ClusterRecord),
@@ -129,13 +129,13 @@ def unpack_config(data: bytes) -> NodeConfig:
             tuple(HostPort(str(host), int(port)) for host, port in fields["schedulers"]),
             tuple(NodeId(str(node_id)) for node_id in fields["removed_nodes"]),
         )
-    except _MALFORMED as error:
+    except _DECODE_ERRORS as error:
         raise _make_corruption_error(what, error) from error
 
 
 def pack_network(config: NetworkConfig) -> bytes:
     """Encode the node's network configuration."""
-    return _dump(**dataclasses.asdict(config))
+    return _dump_versioned_json(**dataclasses.asdict(config))
 
 
 def unpack_network(data: bytes) -> NetworkConfig:
@@ -145,19 +145,19 @@ def unpack_network(data: bytes) -> NetworkConfig:
         FailedPrecondition: It is malformed, or of a newer version.
     """
     what = "the network's configuration"
-    fields = _load(data, what)
+    fields = _load_versioned_json(data, what)
     try:
         del fields["format"]
         peers = tuple(NetworkPeer(**peer) for peer in fields.pop("peers"))
         closed_ports = tuple(int(port) for port in fields.pop("closed_ports", ()))
         return NetworkConfig(**fields, peers=peers, closed_ports=closed_ports)
-    except _MALFORMED as error:
+    except _DECODE_ERRORS as error:
         raise _make_corruption_error(what, error) from error
 
 
 def pack_assignment(assigned: AssignedTasks) -> bytes:
     """Encode the assigned tasks."""
-    return _dump(
+    return _dump_versioned_json(
         assignment=_to_base64(to_bytes(assigned.assignment)),
         projects=[_to_base64(to_bytes(parts)) for parts in assigned.projects.values()],
     )
@@ -170,20 +170,20 @@ def unpack_assignment(data: bytes) -> AssignedTasks:
         FailedPrecondition: It is malformed, or of a newer version.
     """
     what = "the node's assignment"
-    fields = _load(data, what)
+    fields = _load_versioned_json(data, what)
     try:
         parts = [from_bytes(_from_base64(text), ProjectParts) for text in fields["projects"]]
         return AssignedTasks(
             from_bytes(_from_base64(fields["assignment"]), Assignment),
             {project_parts.project: project_parts for project_parts in parts},
         )
-    except _MALFORMED as error:
+    except _DECODE_ERRORS as error:
         raise _make_corruption_error(what, error) from error
 
 
 def pack_task(state: TaskState) -> str:
     """Encode the state of one task, as a part for `pack_tasks`."""
-    return json.dumps(_task_fields(state), separators=_SEPARATORS)
+    return json.dumps(_task_to_fields(state), separators=_JSON_SEPARATORS)
 
 
 def pack_tasks(packed: Iterable[str], orphans: Iterable[TaskId], boot_id: str) -> bytes:
@@ -194,7 +194,7 @@ def pack_tasks(packed: Iterable[str], orphans: Iterable[TaskId], boot_id: str) -
         orphans: Which of them are orphans.
         boot_id: The kernel's boot id.
     """
-    rest = _dump(orphans=sorted(orphans), boot_id=boot_id).decode()
+    rest = _dump_versioned_json(orphans=sorted(orphans), boot_id=boot_id).decode()
     return f'{rest[:-1]},"states":[{",".join(packed)}]}}'.encode()
 
 
@@ -205,35 +205,35 @@ def unpack_tasks(data: bytes) -> TaskFile:
         FailedPrecondition: They are malformed, or of a newer version.
     """
     what = "the node's tasks"
-    fields = _load(data, what)
+    fields = _load_versioned_json(data, what)
     try:
         return TaskFile(
-            tuple(_task_state(task_fields) for task_fields in fields["states"]),
+            tuple(_task_from_fields(task_fields) for task_fields in fields["states"]),
             tuple(TaskId(str(task_id)) for task_id in fields["orphans"]),
             str(fields["boot_id"]),
         )
-    except _MALFORMED as error:
+    except _DECODE_ERRORS as error:
         raise _make_corruption_error(what, error) from error
 
 
-_PLAIN_FIELDS: Final = (
+_JSON_NATIVE_FIELDS: Final = (
     "is_wanted", "attempt", "container_id", "address", "address6", "exit_code", "reason",
     "since_unix_s", "started_unix_s", "image_digest", "failures", "next_attempt_unix_s",
 )  # fmt: skip
 """Fields that JSON takes as they are. Monotonic times are left out: they are void after a boot."""
 
 
-_STORED_AS: Final = {StopCause.IDLE: StopCause.MACHINE}  # what older releases know
+_LEGACY_STOP_CAUSES: Final = {StopCause.IDLE: StopCause.MACHINE}  # what older releases know
 
 
-def _task_fields(state: TaskState) -> dict[str, Any]:
+def _task_to_fields(state: TaskState) -> dict[str, Any]:
     slot, cause = state.slot, state.stop_cause
     return {
-        **{name: getattr(state, name) for name in _PLAIN_FIELDS},
+        **{name: getattr(state, name) for name in _JSON_NATIVE_FIELDS},
         "task_id": state.task_id,
         "slot": [slot.project, slot.service, slot.slot],
         "state": state.state.name,
-        "stop_cause": None if cause is None else _STORED_AS.get(cause, cause).name,
+        "stop_cause": None if cause is None else _LEGACY_STOP_CAUSES.get(cause, cause).name,
         "health": state.health.name,
         "ends_unix_s": list(state.ends_unix_s),
         "is_timed": state.deadline_at_s is not None,
@@ -243,7 +243,7 @@ def _task_fields(state: TaskState) -> dict[str, Any]:
     }
 
 
-def _task_state(fields: Mapping[str, Any]) -> TaskState:
+def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:
     project, service, number = fields["slot"]
     cause = fields["stop_cause"]
     base = TaskState(
@@ -258,18 +258,18 @@ def _task_state(fields: Mapping[str, Any]) -> TaskState:
         restarts_total=int(fields.get("restarts_total") or 0),
         short_runs_s=tuple(float(ran_s) for ran_s in fields.get("short_runs_s") or ()),
     )
-    return replace(base, **{name: fields[name] for name in _PLAIN_FIELDS})
+    return replace(base, **{name: fields[name] for name in _JSON_NATIVE_FIELDS})
 
 
-_SEPARATORS: Final = (",", ":")
-_MALFORMED: Final = (KeyError, ValueError, TypeError, IndexError, binascii.Error, DrayError)
+_JSON_SEPARATORS: Final = (",", ":")
+_DECODE_ERRORS: Final = (KeyError, ValueError, TypeError, IndexError, binascii.Error, DrayError)
 
 
-def _dump(**fields: Any) -> bytes:
-    return json.dumps({"format": FORMAT, **fields}, separators=_SEPARATORS).encode()
+def _dump_versioned_json(**fields: Any) -> bytes:
+    return json.dumps({"format": FORMAT, **fields}, separators=_JSON_SEPARATORS).encode()
 
 
-def _load(data: bytes, what: str) -> dict[str, Any]:
+def _load_versioned_json(data: bytes, what: str) -> dict[str, Any]:
     try:
         fields = json.loads(data)
     except ValueError as error:

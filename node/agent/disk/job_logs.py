@@ -35,8 +35,13 @@ READ_TIMEOUT_S: Final = 10.0
 TRUNCATED: Final = (
     b"dray: earlier output is missing: the last 20,000 lines or 1 MiB of a job are kept"
 )
-_STREAMS: Final = {LogStream.STDOUT: LineStream.STDOUT, LogStream.STDERR: LineStream.STDERR}
-_LOG_STREAMS: Final = {line: chunk for chunk, line in _STREAMS.items()}
+_LINE_STREAM_BY_LOG_STREAM: Final = {
+    LogStream.STDOUT: LineStream.STDOUT,
+    LogStream.STDERR: LineStream.STDERR,
+}
+_LOG_STREAM_BY_LINE_STREAM: Final = {
+    line: chunk for chunk, line in _LINE_STREAM_BY_LOG_STREAM.items()
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,13 +72,13 @@ class JobLogStore:
         """
         lines: deque[LogLine] = deque()
         size_bytes, is_truncated = len(TRUNCATED) + LINE_OVERHEAD_BYTES, False
-        with contextlib.suppress(TimeoutError, DrayError):  # what came is kept
+        with contextlib.suppress(TimeoutError, DrayError):  # what was read so far is kept
             async with (
                 asyncio.timeout(READ_TIMEOUT_S),
                 self._runtime.logs(container_id, LogQuery(tail_lines=LINES_MAX + 1)) as chunks,
             ):
                 async for chunk in chunks:
-                    stream = _STREAMS[chunk.stream]
+                    stream = _LINE_STREAM_BY_LOG_STREAM[chunk.stream]
                     line = LogLine(
                         task_id, None, 0, chunk.unix_ns, stream, chunk.data, chunk.partial
                     )
@@ -91,18 +96,20 @@ class JobLogStore:
 
     async def found(self) -> list[RetainedLog]:
         """Return all retained logs."""
-        return await asyncio.to_thread(self._list_outputs)
+        return await asyncio.to_thread(self._scan_logs)
 
     async def logs(self, kept: RetainedLog, query: LogQuery) -> AsyncGenerator[LogChunk, None]:
-        """Read a kept output as `Runtime.logs` reads a container's."""
-        for line in await asyncio.to_thread(self._read, kept, query):
+        """Read a retained log as `Runtime.logs` reads a container's."""
+        for line in await asyncio.to_thread(self._read_lines, kept, query):
             assert line.stream is not None
-            yield LogChunk(_LOG_STREAMS[line.stream], line.unix_ns, line.line, line.is_partial)
+            yield LogChunk(
+                _LOG_STREAM_BY_LINE_STREAM[line.stream], line.unix_ns, line.line, line.is_partial
+            )
 
-    def _read(self, kept: RetainedLog, query: LogQuery) -> list[LogLine]:
+    def _read_lines(self, log: RetainedLog, query: LogQuery) -> list[LogLine]:
         lines: Iterable[LogLine] = ()
         with contextlib.suppress(DrayError):  # a broken file has no lines
-            lines = log_lines_from_bytes(read_file(kept.path) or b"")
+            lines = log_lines_from_bytes(read_file(log.path) or b"")
         if query.tail_lines is not None:
             lines = deque(lines, query.tail_lines)
         since, until = query.since_unix_ns, query.until_unix_ns
@@ -116,27 +123,25 @@ class JobLogStore:
         with contextlib.suppress(DrayError):  # a full disk: the task's end matters more
             make_directory(self._directory)
             write_file(self._directory / name, log_lines_to_bytes(lines))
-        self._drop_oldest()
+        self._prune_oldest_logs()
 
-    def _drop_oldest(self) -> None:
-        """Remove what is beyond the limits."""
+    def _prune_oldest_logs(self) -> None:
+        """Remove the oldest logs that exceed the limits."""
         counts: Counter[tuple[str, str]] = Counter()
         size_bytes = 0
-        newest_first = sorted(
-            self._list_outputs(), key=lambda output: output.written_unix_s, reverse=True
-        )
-        for number, kept in enumerate(newest_first, start=1):
-            job = (kept.slot.project, job_of_run(kept.slot.service) or kept.slot.service)
+        newest_first = sorted(self._scan_logs(), key=lambda log: log.written_unix_s, reverse=True)
+        for number, log in enumerate(newest_first, start=1):
+            job = (log.slot.project, job_of_run(log.slot.service) or log.slot.service)
             counts[job] += 1
-            size_bytes += kept.size_bytes
+            size_bytes += log.size_bytes
             fits = size_bytes <= TOTAL_BYTES_MAX and number <= TOTAL_LOGS_MAX
             if counts[job] > LOGS_PER_JOB_MAX or not fits:
                 with contextlib.suppress(OSError):
-                    kept.path.unlink()
+                    log.path.unlink()
 
-    def _list_outputs(self) -> list[RetainedLog]:
-        outputs = []
-        with contextlib.suppress(OSError):  # the folder is not there yet
+    def _scan_logs(self) -> list[RetainedLog]:
+        logs = []
+        with contextlib.suppress(OSError):  # the directory does not exist yet
             for entry in os.scandir(self._directory):
                 parts = entry.name.split("~")
                 if len(parts) != 5 or not is_id(parts[4]):  # half written
@@ -144,7 +149,7 @@ class JobLogStore:
                 project, service, slot, attempt, task_id = parts
                 with contextlib.suppress(FileNotFoundError):  # dropped meanwhile
                     stat = entry.stat()
-                    outputs.append(
+                    logs.append(
                         RetainedLog(
                             Path(entry),
                             SlotKey(project, service, int(slot)),
@@ -154,4 +159,4 @@ class JobLogStore:
                             stat.st_size,
                         )
                     )
-        return outputs
+        return logs

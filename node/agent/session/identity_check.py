@@ -27,7 +27,7 @@ async def ask_for_original(
     node_id: str,
     boot_id: str,
 ) -> str | None:
-    """Ask all schedulers at once; only the leader answers.
+    """Query all schedulers concurrently; only the leader responds.
 
     Returns:
         The other host's IP address; empty: there is none; None: no leader has answered.

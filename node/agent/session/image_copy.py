@@ -17,7 +17,7 @@ from dray.tls import client_channel
 __all__ = ["stream_peer_image"]
 
 COPY_TIMEOUT_S: Final = 3_600.0
-_NO_SOURCE: Final = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
+_NO_SOURCE_STATUS_CODES: Final = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
 
 
 async def stream_peer_image(
@@ -44,7 +44,7 @@ async def stream_peer_image(
         while (response := await call.read()) is not grpc.aio.EOF:
             yield response.archive
     except grpc.aio.AioRpcError as error:
-        kind = NotFound if error.code() in _NO_SOURCE else Unavailable
+        kind = NotFound if error.code() in _NO_SOURCE_STATUS_CODES else Unavailable
         raise kind(str(error.details())) from error
     finally:
         await channel.close(0.0)

@@ -26,7 +26,7 @@ async def inspect_images(runtime: Runtime, query: ImageQuery) -> AsyncGenerator[
     async def inspect(index: int, lookup: ImageLookup) -> ImageInfo:
         async with slots:
             if query.in_registry:
-                return replace(await _resolve(runtime, lookup), index=index)
+                return replace(await _resolve_in_registry(runtime, lookup), index=index)
             return replace(await runtime.inspect_image(lookup), index=index)
 
     tasks = [asyncio.create_task(inspect(*item)) for item in enumerate(query.images)]
@@ -42,7 +42,7 @@ async def inspect_images(runtime: Runtime, query: ImageQuery) -> AsyncGenerator[
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _resolve(runtime: Runtime, lookup: ImageLookup) -> ImageInfo:
+async def _resolve_in_registry(runtime: Runtime, lookup: ImageLookup) -> ImageInfo:
     login = parse_credentials(lookup.auth, registry_of(lookup.reference)) if lookup.auth else None
     if isinstance(login, Refused):
         return ImageInfo(problem=login.message)

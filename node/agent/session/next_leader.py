@@ -42,11 +42,11 @@ def is_host_silent(discovery: Discovery, host: str) -> bool:
         (report for report in discovery.evidence() if report.target == member.node_id), None
     )
     if local_report is None:
-        return _is_reported_silent(member)
+        return _is_reported_unresponsive(member)
     return local_report.reach is ReachKind.SILENT and not local_report.cut_off
 
 
-def _is_reported_silent(member: Member) -> bool:
+def _is_reported_unresponsive(member: Member) -> bool:
     return member.state is MemberState.DEAD and member.heard_reach is ReachKind.SILENT
 
 
@@ -67,20 +67,20 @@ async def next_leader(
         clock: Waits.
     """
     while True:
-        await _wait_for_silence(discovery, leader.host, clock, is_quiet=False)
-        await _wait_for_silence(discovery, leader.host, clock, is_quiet=True)
+        await _wait_for_responsiveness_change(discovery, leader.host, clock, is_quiet=False)
+        await _wait_for_responsiveness_change(discovery, leader.host, clock, is_quiet=True)
         rounds = 0
         while is_host_silent(discovery, leader.host):
             for address in schedulers():
                 if address.host != leader.host and not is_host_silent(discovery, address.host):
-                    named = await ask(address)
-                    if named is not None and named != leader:
-                        return named
+                    new_leader = await ask(address)
+                    if new_leader is not None and new_leader != leader:
+                        return new_leader
             rounds += 1
             await clock.sleep(RETRY_BACKOFF.step_s(rounds))
 
 
-async def _wait_for_silence(
+async def _wait_for_responsiveness_change(
     discovery: Discovery, host: str, clock: Clock, *, is_quiet: bool
 ) -> None:
     """Wait until `is_host_silent` for a host equals `is_quiet`."""

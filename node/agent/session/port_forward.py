@@ -23,7 +23,7 @@ __all__ = ["connection"]
 
 CONNECT_TIMEOUT_S: Final = 5.0
 _CLONE_NEWNET: Final = 0x4000_0000  # CLONE_NEWNET of setns(2)
-_LOCAL: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
+_LOOPBACK_ADDRESSES: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 
 
 @contextlib.asynccontextmanager
@@ -45,12 +45,12 @@ async def connection(
 
 
 async def _connect_socket(container: Container, port: int) -> socket.socket:
-    candidates = list(_LOCAL)
+    candidates = list(_LOOPBACK_ADDRESSES)
     if container.ipv4_address:
         candidates.append((socket.AF_INET, container.ipv4_address))
     problem = "the network of the container cannot be entered"
     for family, address in candidates:
-        sock = await _open_in_namespace(container, family)
+        sock = await _create_socket_in_netns(container, family)
         if sock is None:
             if address != container.ipv4_address:
                 continue
@@ -70,7 +70,7 @@ async def _connect_socket(container: Container, port: int) -> socket.socket:
     )
 
 
-async def _open_in_namespace(
+async def _create_socket_in_netns(
     container: Container, family: socket.AddressFamily
 ) -> socket.socket | None:
     """Return a socket in a container's network namespace, or None if it cannot be entered.
@@ -80,13 +80,13 @@ async def _open_in_namespace(
     thread = ThreadPoolExecutor(1)
     try:
         return await asyncio.get_running_loop().run_in_executor(
-            thread, _enter_and_open, container.pid, container.container_id, family
+            thread, _setns_and_create_socket, container.pid, container.container_id, family
         )
     finally:
         thread.shutdown(wait=False)
 
 
-def _enter_and_open(
+def _setns_and_create_socket(
     process_id: int, container_id: str, family: socket.AddressFamily
 ) -> socket.socket | None:
     process = open_process(process_id, container_id)

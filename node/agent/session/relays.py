@@ -125,26 +125,28 @@ class Relays:
         self._parts = parts
         self._certificate = certificate
         self._insecure = insecure
-        self._queued: asyncio.Queue[tuple[node_pb2.OpenRelay, HostPort]] = asyncio.Queue(RELAYS_MAX)
+        self._pending_relays: asyncio.Queue[tuple[node_pb2.OpenRelay, HostPort]] = asyncio.Queue(
+            RELAYS_MAX
+        )
         self._count = 0
 
     def open(self, message: node_pb2.OpenRelay, connection: Connection) -> None:
         """Queue a relay to be opened; beyond the limit it is dropped, and its user times out."""
         with contextlib.suppress(asyncio.QueueFull):
-            self._queued.put_nowait((message, connection.address))
+            self._pending_relays.put_nowait((message, connection.address))
 
     async def run(self) -> None:
         """Serve relays until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
-                message, address = await self._queued.get()
+                message, address = await self._pending_relays.get()
                 if self._count >= RELAYS_MAX:
                     self._parts.log.warning("too many relays", count=self._count)
                     continue
                 self._count += 1
-                group.create_task(self._serve(message, address), name="relay")
+                group.create_task(self._serve_relay(message, address), name="relay")
 
-    async def _serve(self, message: node_pb2.OpenRelay, address: HostPort) -> None:
+    async def _serve_relay(self, message: node_pb2.OpenRelay, address: HostPort) -> None:
         """Serve one relay to its end; a failure is reported to its user only."""
         tls = None if self._certificate is None else await self._certificate.current()
         channel = client_channel(address, tls, insecure=self._insecure, has_own_connection=True)
@@ -167,7 +169,7 @@ class _Relay:
         self._parts = parts
         self._call = call
         self._copied_bytes = 0
-        self._reading: asyncio.Task[None] | None = None  # cancelling a read would end the call
+        self._read_task: asyncio.Task[None] | None = None  # cancelling a read would end the call
 
     async def run(self, message: node_pb2.OpenRelay) -> None:
         """Open the relay, answer the request, and send the result."""
@@ -192,25 +194,25 @@ class _Relay:
             await self._call.write(node_pb2.RelayRequest(end=end))
             await self._call.done_writing()
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
-                if self._reading is None:
-                    await self._drain_input()
+                if self._read_task is None:
+                    await self._discard_input()
                 else:
-                    await asyncio.wait({self._reading})
+                    await asyncio.wait({self._read_task})
         finally:
-            if self._reading is not None:
-                self._reading.cancel()
-                await asyncio.wait({self._reading})
+            if self._read_task is not None:
+                self._read_task.cancel()
+                await asyncio.wait({self._read_task})
 
     async def _dispatch(self, message: node_pb2.OpenRelay) -> None:
         match from_proto(message, OpenRelay, name="relay"):
             case OpenRelay(logs=LogQuery() as query):
-                await self._logs(query)
+                await self._serve_logs(query)
             case OpenRelay(exec=ExecStart() as start):
-                await self._exec(start)
+                await self._serve_exec(start)
             case OpenRelay(copy_from=CopyOptions() as options):
-                await self._copy_from(options)
+                await self._serve_copy_from(options)
             case OpenRelay(copy_to=CopyOptions() as options):
-                await self._copy_to(options)
+                await self._serve_copy_to(options)
             case OpenRelay(members=MembersQuery()):
                 await self._members()
             case OpenRelay(dns=DnsQuery() as question):
@@ -221,13 +223,19 @@ class _Relay:
                     image.reference, image.image_id, self._receive_archive()
                 )
             case OpenRelay(fetch_image=ImageFetch() as wanted):
-                await self._run_until_closed(self._fetch(wanted), self._drain_input())
+                await self._run_until_closed(
+                    self._serve_image_prefetch(wanted), self._discard_input()
+                )
             case OpenRelay(inspect_images=ImageQuery() as images):
-                await self._run_until_closed(self._inspect_images(images), self._drain_input())
+                await self._run_until_closed(
+                    self._serve_image_inspection(images), self._discard_input()
+                )
             case OpenRelay(save_image=ImageLookup() as lookup):
-                await self._run_until_closed(self._save_image(lookup), self._drain_input())
+                await self._run_until_closed(
+                    self._serve_image_export(lookup), self._discard_input()
+                )
             case OpenRelay(connect=PortTarget() as wanted):
-                await self._connect(wanted)
+                await self._serve_port_forward(wanted)
             case OpenRelay(storage=StorageQuery() as asked):
                 listing = await self._parts.runtime.storage(with_sizes=asked.with_sizes)
                 for part in split_storage_listing(listing):
@@ -277,7 +285,7 @@ class _Relay:
 
     # ---- logs ------------------------------------------------------------------------------------
 
-    async def _logs(self, query: LogQuery) -> None:
+    async def _serve_logs(self, query: LogQuery) -> None:
         """Send log lines until there are no more, or the user's side ends the call."""
         cluster_id = self._parts.agent.cluster_id
         assert cluster_id is not None
@@ -286,16 +294,16 @@ class _Relay:
             *(query, cluster_id, agent.tasks, self._parts.runtime, self._parts.clock),
             *(agent.followed, agent.outputs),
         )
-        await self._run_until_closed(self._send_lines(reader), self._drain_input())
+        await self._run_until_closed(self._send_log_lines(reader), self._discard_input())
 
-    async def _send_lines(self, reader: LogReader) -> None:
+    async def _send_log_lines(self, reader: LogReader) -> None:
         """Send lines at once, all that are available in one message."""
         queue: asyncio.Queue[LogLine | LogNotice | None] = asyncio.Queue(QUEUE_LINES_MAX)
-        reading = asyncio.create_task(_fill_queue(queue, reader))
+        reading = asyncio.create_task(_enqueue_log_lines(queue, reader))
         try:
-            is_over = False
-            while not is_over:
-                items = [await _next_item(queue, reading)]
+            is_done = False
+            while not is_done:
+                items = [await _get_item_or_raise(queue, reading)]
                 size_bytes = 0
                 while not queue.empty() and size_bytes < CHUNK_BYTES_MAX // 2:
                     last = items[-1]
@@ -303,8 +311,8 @@ class _Relay:
                         len(last.line) + LINE_OVERHEAD_BYTES if isinstance(last, LogLine) else 0
                     )
                     items.append(queue.get_nowait())
-                is_over = items[-1] is None
-                await self._send_batch([item for item in items if isinstance(item, LogLine)])
+                is_done = items[-1] is None
+                await self._send_log_batch([item for item in items if isinstance(item, LogLine)])
                 for item in items:
                     if isinstance(item, LogNotice):
                         await self._send(log_notice=to_proto(item, stream_pb2.LogNotice))
@@ -313,7 +321,7 @@ class _Relay:
             reading.cancel()
             await asyncio.wait({reading})
 
-    async def _send_batch(self, batch: list[LogLine]) -> None:
+    async def _send_log_batch(self, batch: list[LogLine]) -> None:
         if batch:
             await self._send(log_lines=to_proto(LogLines(tuple(batch)), node_pb2.LogLines))
 
@@ -322,51 +330,55 @@ class _Relay:
     ) -> None:
         """Run `work` until it is done, or the user's side ends the call; raise its failure."""
         working = asyncio.create_task(work)
-        self._reading = asyncio.create_task(reading)
+        self._read_task = asyncio.create_task(reading)
         try:
-            await asyncio.wait({working, self._reading}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({working, self._read_task}, return_when=asyncio.FIRST_COMPLETED)
             if not working.done():
-                self._reading.result()
+                self._read_task.result()
                 return
             working.result()
         finally:
             working.cancel()
             await asyncio.wait({working})
 
-    async def _drain_input(self) -> None:
+    async def _discard_input(self) -> None:
         with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
             while await self._call.read() is not grpc.aio.EOF:
                 continue
 
     # ---- commands --------------------------------------------------------------------------------
 
-    async def _exec(self, start: ExecStart) -> None:
+    async def _serve_exec(self, start: ExecStart) -> None:
         state = self._find_running_task(start.target)
         size = start.size
         request = ExecRequest(
             start.command,
             user=start.user,
             working_dir=start.working_dir,
-            environment=tuple(_parse_variable(text) for text in start.environment),
+            environment=tuple(_parse_env_variable(text) for text in start.environment),
             tty=start.tty,
             stdin=start.stdin,
             privileged=start.privileged,
             terminal_size=None if size is None else (size.columns, size.rows),
         )
         async with self._parts.runtime.exec(state.container_id, request) as session:
-            await self._output(ExecOutput(started=True))
-            await self._run_until_closed(self._send_output(session), self._feed(session, request))
+            await self._send_exec_message(ExecOutput(started=True))
+            await self._run_until_closed(
+                self._stream_exec_output(session), self._forward_exec_input(session, request)
+            )
 
-    async def _send_output(self, session: ExecSession) -> None:
+    async def _stream_exec_output(self, session: ExecSession) -> None:
         async for stream, data in session.output():
             is_out = stream is LogStream.STDOUT
-            await self._output(ExecOutput(stdout=data) if is_out else ExecOutput(stderr=data))
-        await self._output(ExecOutput(exit_code=await session.exit_code()))
+            await self._send_exec_message(
+                ExecOutput(stdout=data) if is_out else ExecOutput(stderr=data)
+            )
+        await self._send_exec_message(ExecOutput(exit_code=await session.exit_code()))
 
-    async def _output(self, output: ExecOutput) -> None:
+    async def _send_exec_message(self, output: ExecOutput) -> None:
         await self._send(exec_output=to_proto(output, stream_pb2.ExecOutput))
 
-    async def _feed(self, session: ExecSession, request: ExecRequest) -> None:
+    async def _forward_exec_input(self, session: ExecSession, request: ExecRequest) -> None:
         """Pass the user's input to the command until the user ends the call."""
         while (response := await self._call.read()) is not grpc.aio.EOF:
             if response.WhichOneof("message") != "exec_input":
@@ -382,9 +394,9 @@ class _Relay:
             elif exec_input.resize is not None:
                 await session.resize(exec_input.resize.columns, exec_input.resize.rows)
             elif exec_input.signal is not None:
-                await self._signal(session, request, exec_input.signal)
+                await self._deliver_signal(session, request, exec_input.signal)
 
-    async def _signal(self, session: ExecSession, request: ExecRequest, name: str) -> None:
+    async def _deliver_signal(self, session: ExecSession, request: ExecRequest, name: str) -> None:
         """Send a signal: as a key of the terminal if there is one, otherwise to the process."""
         if request.tty and name in TERMINAL_SIGNALS:
             await session.write(TERMINAL_SIGNALS[name])
@@ -393,24 +405,26 @@ class _Relay:
 
     # ---- ports ----------------------------------------------------------------------------------
 
-    async def _connect(self, wanted: PortTarget) -> None:
-        state = self._find_running_task(wanted.target)
+    async def _serve_port_forward(self, port_target: PortTarget) -> None:
+        state = self._find_running_task(port_target.target)
         container = await self._parts.runtime.inspect(state.container_id)
         if container is None:
             raise NotFound("the container has ended", hint="see `dray ps`")
-        async with connection(container, wanted.port) as (reader, writer):
+        async with connection(container, port_target.port) as (reader, writer):
             await self._send(archive=b"")
-            await self._run_until_closed(self._send_received(reader), self._forward_input(writer))
+            await self._run_until_closed(
+                self._forward_socket_output(reader), self._forward_socket_input(writer)
+            )
 
-    async def _send_received(self, reader: asyncio.StreamReader) -> None:
-        with contextlib.suppress(ConnectionError):  # a reset is an end, too
+    async def _forward_socket_output(self, reader: asyncio.StreamReader) -> None:
+        with contextlib.suppress(ConnectionError):  # a reset also ends the stream
             while data := await reader.read(CHUNK_BYTES_MAX):
                 await self._send(archive=data)
 
-    async def _forward_input(self, writer: asyncio.StreamWriter) -> None:
+    async def _forward_socket_input(self, writer: asyncio.StreamWriter) -> None:
         """Write what the user sends to a connection until the user ends the call."""
         while (response := await self._call.read()) is not grpc.aio.EOF:
-            with contextlib.suppress(ConnectionError):  # the other direction tells of its end
+            with contextlib.suppress(ConnectionError):  # the other direction reports the close
                 if response.archive_end:
                     writer.write_eof()
                 else:
@@ -419,13 +433,13 @@ class _Relay:
 
     # ---- copies ----------------------------------------------------------------------------------
 
-    async def _copy_from(self, options: CopyOptions) -> None:
+    async def _serve_copy_from(self, options: CopyOptions) -> None:
         volume, volumes = options.volume, self._parts.volumes
         if volume is not None and (
             options.is_manifest or (options.is_exact and await volumes.is_readable(volume))
         ):
             sending = self._send_volume(volume, is_manifest=options.is_manifest)
-            await self._run_until_closed(sending, self._drain_input())
+            await self._run_until_closed(sending, self._discard_input())
             return
         async with (
             self._open_copy_target(options) as (container_id, path),
@@ -444,7 +458,7 @@ class _Relay:
                 await self._send(archive=piece)
                 self._copied_bytes += len(piece)
 
-    async def _copy_to(self, options: CopyOptions) -> None:
+    async def _serve_copy_to(self, options: CopyOptions) -> None:
         if options.volume is not None and options.volume.is_emptied:
             cluster_id = self._parts.agent.cluster_id
             assert cluster_id is not None
@@ -488,18 +502,18 @@ class _Relay:
 
     # ---- images ----------------------------------------------------------------------------------
 
-    async def _fetch(self, image: ImageFetch) -> None:
+    async def _serve_image_prefetch(self, image: ImageFetch) -> None:
         async with contextlib.aclosing(prefetch_image(self._parts.runtime, image)) as pull:
             async for progress in pull:
                 message = to_proto(progress_of(image.reference, progress), node_pb2.PullProgress)
                 await self._send(pull=message)
 
-    async def _inspect_images(self, query: ImageQuery) -> None:
+    async def _serve_image_inspection(self, query: ImageQuery) -> None:
         async with contextlib.aclosing(inspect_images(self._parts.runtime, query)) as images:
             async for image in images:
                 await self._send(image=to_proto(image, stream_pb2.ImageInfo))
 
-    async def _save_image(self, lookup: ImageLookup) -> None:
+    async def _serve_image_export(self, lookup: ImageLookup) -> None:
         async with contextlib.aclosing(read_image(self._parts.runtime, lookup)) as pieces:
             async for piece in pieces:
                 await self._send(archive=piece)
@@ -515,7 +529,9 @@ class _Relay:
             await self._send(members=to_proto(answer, node_pb2.MembersAnswer))
 
 
-async def _fill_queue(queue: asyncio.Queue[LogLine | LogNotice | None], reader: LogReader) -> None:
+async def _enqueue_log_lines(
+    queue: asyncio.Queue[LogLine | LogNotice | None], reader: LogReader
+) -> None:
     """Put what a reader yields into a queue, and None at its end."""
     async with contextlib.aclosing(reader.items()) as items:
         async for item in items:
@@ -523,23 +539,23 @@ async def _fill_queue(queue: asyncio.Queue[LogLine | LogNotice | None], reader: 
     await queue.put(None)
 
 
-async def _next_item(
-    queue: asyncio.Queue[LogLine | LogNotice | None], filling: asyncio.Task[None]
+async def _get_item_or_raise(
+    queue: asyncio.Queue[LogLine | LogNotice | None], producer: asyncio.Task[None]
 ) -> LogLine | LogNotice | None:
     """Return the next item; once the queue is drained, raise the producer's exception."""
     getting = asyncio.create_task(queue.get())
-    both: set[asyncio.Task[Any]] = {getting, filling}
+    both: set[asyncio.Task[Any]] = {getting, producer}
     try:
         await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
         if getting.done() or not queue.empty():
             return await getting
-        filling.result()
+        producer.result()
         return None
     finally:
         getting.cancel()
 
 
-def _parse_variable(text: str) -> tuple[str, str]:
+def _parse_env_variable(text: str) -> tuple[str, str]:
     """Return the name and value of a variable."""
     name, _, value = text.partition("=")
     return name, value

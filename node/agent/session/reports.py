@@ -71,7 +71,7 @@ class UsageSource(Protocol):
 
 
 class Reports:
-    """The loops that report, for one stream."""
+    """Runs the report loops of one stream."""
 
     def __init__(
         self,
@@ -90,44 +90,44 @@ class Reports:
         self._monitor = machine
         self._faults = faults
         self._clock = clock
-        self._requests = requests
+        self._get_request_counts = requests
 
     async def run(self, send: Send) -> None:
         """Send everything, then what changes, until cancelled."""
         async with asyncio.TaskGroup() as group:
             for loop in (
-                self._attempts,
-                self._pulls,
-                self._orphans,
+                self._report_attempts,
+                self._report_pull_progress,
+                self._report_orphans,
                 self._usage,
-                self._next_requests,
-                self._send_faults,
-                self._evidence,
-                self._volumes,
-                self._grants,
+                self._report_ingress_requests,
+                self._report_faults,
+                self._report_probe_results,
+                self._report_volumes,
+                self._send_lease_requests,
             ):
                 group.create_task(loop(send), name=loop.__name__)
 
-    async def _attempts(self, send: Send) -> None:
+    async def _report_attempts(self, send: Send) -> None:
         tasks = self._agent.tasks
         sent: dict[TaskId, AttemptReport] | None = None
         number = -1
         while True:
             number = await tasks.persisted.wait(number)
-            now = {
+            current = {
                 task_id: report
                 for task_id, report in tasks.reports.items()
                 if task_id not in tasks.orphans
             }
             before = sent or {}
-            changed = [r for task_id, r in now.items() if before.get(task_id) != r]
-            forgotten = sorted(before.keys() - now.keys())
+            changed = [r for task_id, r in current.items() if before.get(task_id) != r]
+            forgotten = sorted(before.keys() - current.keys())
             if sent is None or changed or forgotten:
-                await send(self._attempt_reports(sent is None, changed, forgotten))
-            sent = now
+                await send(self._build_attempt_reports(sent is None, changed, forgotten))
+            sent = current
             await self._clock.sleep(ATTEMPTS_PAUSE_S)
 
-    def _attempt_reports(
+    def _build_attempt_reports(
         self,
         is_complete: bool = False,
         attempts: Sequence[AttemptReport] = (),
@@ -137,16 +137,16 @@ class Reports:
         sent_unix_s = self._clock.unix_s()
         return AttemptReports(is_complete, tuple(attempts), tuple(forgotten), pulls, sent_unix_s)
 
-    async def _pulls(self, send: Send) -> None:
-        were_some = False
+    async def _report_pull_progress(self, send: Send) -> None:
+        had_pulls = False
         while True:
             await sleep_in_step(self._clock, PULLS_EVERY_S)
-            are_some = bool(self._agent.pulls)
-            if are_some or were_some:  # the end of the last one is reported as well
-                await send(self._attempt_reports())
-            were_some = are_some
+            has_pulls = bool(self._agent.pulls)
+            if has_pulls or had_pulls:  # the end of the last one is reported as well
+                await send(self._build_attempt_reports())
+            had_pulls = has_pulls
 
-    async def _orphans(self, send: Send) -> None:
+    async def _report_orphans(self, send: Send) -> None:
         tasks = self._agent.tasks
         sent: object = ()
         number = -1
@@ -182,37 +182,37 @@ class Reports:
             tasks_sent, node_sent, capacity_sent = tasks, node, capacity
             await self._clock.sleep(USAGE_EVERY_S)
 
-    async def _next_requests(self, send: Send) -> None:
+    async def _report_ingress_requests(self, send: Send) -> None:
         sent: Sequence[RouteRequests] | None = None
         while True:
-            now = self._requests()
+            current = self._get_request_counts()
             known = set(map(id, sent or ()))  # a count that changes is another object
-            changed = tuple(counts for counts in now if id(counts) not in known)
+            changed = tuple(counts for counts in current if id(counts) not in known)
             if sent is None or changed:
                 await send(RequestReport(changed))
-            sent = now
+            sent = current
             await sleep_in_step(self._clock, REQUESTS_EVERY_S)
 
-    async def _send_faults(self, send: Send) -> None:
+    async def _report_faults(self, send: Send) -> None:
         number = -1
         while True:
             number = await self._faults.changed.wait(number)
             await send(FaultReport(tuple(self._faults.all())))
 
-    async def _evidence(self, send: Send) -> None:
+    async def _report_probe_results(self, send: Send) -> None:
         number = -1
         while True:
             await send(EvidenceReport(True, tuple(self._discovery.evidence())))
             await self._clock.sleep(EVIDENCE_PAUSE_S)
             number = await self._discovery.wait_evidence(number)
 
-    async def _grants(self, send: Send) -> None:
+    async def _send_lease_requests(self, send: Send) -> None:
         singletons = self._agent.singletons
         singletons.new_stream()
         while True:
             await send(await singletons.next_request())
 
-    async def _volumes(self, send: Send) -> None:
+    async def _report_volumes(self, send: Send) -> None:
         sent: object = None
         while True:
             cluster_id = self._agent.cluster_id
@@ -223,7 +223,7 @@ class Reports:
             except (Unavailable, DeadlineExceeded):
                 volumes = None
             if volumes is not None and volumes != sent:
-                await send(VolumeReport(True, tuple(map(_node_volume, volumes))))
+                await send(VolumeReport(True, tuple(map(_to_node_volume, volumes))))
                 sent = volumes
             try:
                 async with asyncio.timeout(VOLUMES_EVERY_S):
@@ -238,7 +238,7 @@ def progress_of(reference: str, progress: runtime_interface.PullProgress) -> Pul
     return PullProgress(reference, progress.bytes_done, total_bytes)
 
 
-def _node_volume(volume: Volume) -> NodeVolume:
+def _to_node_volume(volume: Volume) -> NodeVolume:
     labels = dict(volume.labels)
     return NodeVolume(
         labels.get(LABEL_VOLUME_PROJECT, ""),

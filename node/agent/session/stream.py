@@ -84,11 +84,11 @@ CONTENT_TIMEOUT_S: Final = 10.0
 SAVE_RETRY_INTERVAL_S: Final = 2.0  # before retrying an assignment that could not be saved
 LEADER_WAIT_S: Final = 10.0  # how long a host reboot waits for a leader to announce itself to
 LEADER_POLL_INTERVAL_S: Final = 0.1
-GOODBYE_WAIT_S: Final = 2.0  # limit for the leader to end the stream after a goodbye
+GOODBYE_WAIT_S: Final = 2.0  # for the leader to close the stream after a goodbye
 ADDRESSES_MAX: Final = 32
 PORT_MAX: Final = 65_535
-REDIRECTS_MAX: Final = 2  # redirections in a row that are followed without a pause
-REMOVED_AGAIN_S: Final = 2.0  # pause before a node that was refused as removed asks again
+REDIRECTS_MAX: Final = 2  # consecutive redirects that are followed without a delay
+REMOVED_AGAIN_S: Final = 2.0  # before a node that was refused as removed retries
 REFUSED_WAIT_S: Final = 15.0
 BACKOFF: Final = Backoff(first_s=0.25, max_s=5.0)
 
@@ -148,7 +148,7 @@ class Connection:
 
 @dataclass(frozen=True, slots=True)
 class _Disconnect:
-    """How a connection ended: the next address (None: from the list) and pause (None: back-off)."""
+    """How a connection ended; `next` None: use the list; `wait_s` None: use the backoff."""
 
     next: HostPort | None = None
     wait_s: float | None = None
@@ -156,7 +156,7 @@ class _Disconnect:
 
 
 class Session:
-    """The node's side of the stream. `run` under the supervisor; a `ContentSource` meanwhile."""
+    """The node's side of the stream, which is also its `ContentSource`."""
 
     def __init__(
         self,
@@ -185,16 +185,16 @@ class Session:
         self.is_id_taken = False
         """Whether the leader's last response was that another daemon has this node's id."""
         self._call: Any = None
-        self._reading: asyncio.Task[Any] | None = None
-        self._writing: asyncio.Task[None] | None = None
-        self._sending = asyncio.Lock()
+        self._read_task: asyncio.Task[Any] | None = None
+        self._write_task: asyncio.Task[None] | None = None
+        self._send_lock = asyncio.Lock()
         self._is_joining = False
         self._is_leaving = False
-        self._is_removed = False
-        self._has_reset_id = False
-        self._goodbye = GoodbyeKind.RESTART
-        self._missed: tuple[Epoch, StoreRevision] | None = None
-        self._unsaved: AssignmentPush | None = None
+        self._was_refused_as_removed = False
+        self._has_reset_node_id = False
+        self._goodbye_kind = GoodbyeKind.RESTART
+        self._missing_spec_version: tuple[Epoch, StoreRevision] | None = None
+        self._unsaved_assignment: AssignmentPush | None = None
         self._last_leader: tuple[NodeId | None, HostPort, Epoch] | None = None
 
     # ---- finding the leader ----------------------------------------------------------------------
@@ -208,17 +208,17 @@ class Session:
     async def run(self) -> None:
         """Keep a stream to the leader until cancelled, then say goodbye."""
         hint: HostPort | None = None
-        turn = hops = failures = 0
+        turn = redirects = failures = 0
         while True:
             addresses = self.addresses()
-            if failures and (successor := await self._find_successor()) is not None:
+            if failures and (successor := await self._find_successor_scheduler()) is not None:
                 addresses = tuple(dict.fromkeys((*addresses, successor)))
             reachable = [
-                candidate for candidate in addresses if not self._is_silent(candidate)
+                candidate for candidate in addresses if not self._is_unresponsive(candidate)
             ] or addresses
             address = hint or reachable[turn % len(reachable)]
             turn += 1
-            ended = await self._connect(address)
+            disconnect = await self._connect(address)
             if self._is_joining and self.config is not None:
                 return
             if self._is_leaving:
@@ -226,14 +226,14 @@ class Session:
                 await asyncio.get_running_loop().create_future()
             failures = 0 if self.connection is not None else failures + 1
             self.connection = None
-            hint = ended.next
-            hops = hops + 1 if hint is not None else 0
+            hint = disconnect.next
+            redirects = redirects + 1 if hint is not None else 0
             self._parts.log.info(
-                "no stream to the leader", address=str(address), reason=ended.reason
+                "no stream to the leader", address=str(address), reason=disconnect.reason
             )
-            if ended.wait_s is not None:
-                await self._parts.clock.sleep(ended.wait_s)
-            elif hint is None or hops > REDIRECTS_MAX:
+            if disconnect.wait_s is not None:
+                await self._parts.clock.sleep(disconnect.wait_s)
+            elif hint is None or redirects > REDIRECTS_MAX:
                 rounds = 1 + failures // len(addresses)
                 await self._parts.clock.sleep(BACKOFF.delay_s(rounds, self._parts.rng))
 
@@ -242,14 +242,14 @@ class Session:
         known = self.config.schedulers if self.config is not None else ()
         return tuple(dict.fromkeys((*self._settings.schedulers, *known)))[:ADDRESSES_MAX]
 
-    async def _find_successor(self) -> HostPort | None:
+    async def _find_successor_scheduler(self) -> HostPort | None:
         """Return the scheduler that has superseded this host's own; None: there is none."""
         if self._settings.etcd_data is None:
             return None
         marker = await asyncio.to_thread(read_superseded, self._settings.etcd_data)
         return None if marker is None else marker.successor
 
-    def _is_silent(self, address: HostPort) -> bool:
+    def _is_unresponsive(self, address: HostPort) -> bool:
         return is_host_silent(self._parts.discovery, address.host)
 
     async def _connect(self, address: HostPort) -> _Disconnect:
@@ -276,24 +276,24 @@ class Session:
             return _Disconnect(reason=str(error))
         finally:
             self._call = None
-            await self._end_calls()
+            await self._cancel_pending_io()
             await channel.close(0.0)
 
     async def _handshake(self, address: HostPort, channel: grpc.aio.Channel) -> _Disconnect:
         stub = node_pb2_grpc.NodeServiceStub(channel)
-        hello = self._hello()
+        hello = self._build_hello()
         self._call = stub.Session()
         self.clock_check.forget()
-        asked_at_s = self._parts.clock.monotonic_s()
+        requested_at_s = self._parts.clock.monotonic_s()
         async with asyncio.timeout(
-            SILENT_HOST_TIMEOUT_S if self._is_silent(address) else CONNECT_TIMEOUT_S
+            SILENT_HOST_TIMEOUT_S if self._is_unresponsive(address) else CONNECT_TIMEOUT_S
         ):
             await self._send(hello)
             response = await self._read()
         if response is grpc.aio.EOF:
             return _Disconnect(reason="it closed the stream at once")
         at_s = self._parts.clock.monotonic_s()
-        self.clock_check.heard(response.sent_unix_s, at_s, asked_at_s)
+        self.clock_check.heard(response.sent_unix_s, at_s, requested_at_s)
         message = DOWN.from_proto(response)
         if isinstance(message, NotLeader):
             return self._on_redirect(message)
@@ -312,26 +312,28 @@ class Session:
             return _Disconnect(reason="joined")
         return await self._run_stream(address, epoch)
 
-    def _hello(self) -> Hello:
-        held = None if self._agent.assigned is None else self._agent.assigned.assignment
-        seen, epoch = None, None
+    def _build_hello(self) -> Hello:
+        assignment = None if self._agent.assigned is None else self._agent.assigned.assignment
+        probe_result, epoch = None, None
         if self._last_leader is not None:
             node_id, address, epoch = self._last_leader
-            seen = self._evidence_of(node_id, address)
+            probe_result = self._find_leader_probe_result(node_id, address)
         return Hello(
             self._parts.info(self.identity.life),
             0 if self.config is None else self.config.cluster.generation,
             WIRE_MINOR,
             MIN_VERSION,
             self.identity.epoch,
-            None if held is None else held.mod_revision,
-            None if held is None else held.epoch,
-            seen,
-            None if seen is None else epoch,
+            None if assignment is None else assignment.mod_revision,
+            None if assignment is None else assignment.epoch,
+            probe_result,
+            None if probe_result is None else epoch,
             is_new=self.identity.cluster_id is None,
         )
 
-    def _evidence_of(self, node_id: NodeId | None, address: HostPort) -> WitnessEvidence | None:
+    def _find_leader_probe_result(
+        self, node_id: NodeId | None, address: HostPort
+    ) -> WitnessEvidence | None:
         """Return what this node's probes found about the leader's host, by id or address."""
         discovery = self._parts.discovery
         at_address = (
@@ -355,11 +357,11 @@ class Session:
         self._parts.log.error("the leader refused this node", reason=name, error=message.message)
         wait_s = min(max(message.retry_after_s or REFUSED_WAIT_S, 1.0), 300.0)
         if message.reason is RefusedReason.REMOVED:
-            if self._is_removed:
+            if self._was_refused_as_removed:
                 await self.end_all()
                 await self._reset_node_id()
             else:  # the first time the scheduler may not have the newest entries yet
-                self._is_removed, wait_s = True, REMOVED_AGAIN_S
+                self._was_refused_as_removed, wait_s = True, REMOVED_AGAIN_S
         return _Disconnect(wait_s=wait_s, reason=name)
 
     async def end_all(self) -> None:
@@ -380,12 +382,12 @@ class Session:
         the data directory, since the node would rejoin by itself.
         """
         certificate = self._settings.certificate
-        if self._has_reset_id or certificate is None:
+        if self._has_reset_node_id or certificate is None:
             return
         if (await certificate.current()).server_name:
             new = Identity(NodeId(RandomIds(secrets.randbits).new()), 0)
             await asyncio.to_thread(self._parts.disk.write_identity, new)
-        self._has_reset_id = True
+        self._has_reset_node_id = True
 
     # ---- with the leader -------------------------------------------------------------------------
 
@@ -408,17 +410,17 @@ class Session:
         """Save and apply the cluster and node configuration in the leader's Welcome."""
         config = _to_node_config(welcome.cluster, welcome.config)
         self.authorities = welcome.config.authorities
-        await self._store_config(_with_seeds(config, self.config))
+        await self._store_config(_inherit_gossip_seeds(config, self.config))
         identity = replace(self.identity, cluster_id=cluster_id, epoch=epoch)
         if identity != self.identity:
             is_new = self.identity.cluster_id is None
-            await self._persist(is_new, self._parts.disk.write_identity, identity)
+            await self._write_to_disk(is_new, self._parts.disk.write_identity, identity)
             self.identity = identity
         self._last_leader = (welcome.leader_node_id, address, epoch)
-        self._is_removed = self.is_id_taken = False
+        self._was_refused_as_removed = self.is_id_taken = False
         self._parts.faults.tell("session", {})
         await self._parts.configured(config)
-        self._unsaved = None  # this stream will bring the newest one
+        self._unsaved_assignment = None  # this stream will bring the newest one
         self._agent.new_stream()
         self._agent.join(cluster_id)
 
@@ -427,22 +429,22 @@ class Session:
         reporting = asyncio.create_task(self._parts.reports.run(self._send), name="reports")
         discovery, clock = self._parts.discovery, self._parts.clock
         failover = asyncio.create_task(
-            next_leader(address, self.addresses, self._ask_for_leader, discovery, clock)
+            next_leader(address, self.addresses, self._query_current_leader, discovery, clock)
         )
         try:
             while True:
-                reading = self._begin_read()
+                reading = self._ensure_read_task()
                 await asyncio.wait(
                     {reading, reporting, failover},
-                    timeout=None if self._unsaved is None else SAVE_RETRY_INTERVAL_S,
+                    timeout=None if self._unsaved_assignment is None else SAVE_RETRY_INTERVAL_S,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
                 if failover.done() and not reading.done():
                     return _Disconnect(next=failover.result(), reason="its host is silent")
                 if reporting.done() and not reading.done():
-                    return _Disconnect(reason=_disconnect_reason(reporting))
-                if self._unsaved is not None and not reading.done():
-                    await self._on_assignment(self._unsaved)
+                    return _Disconnect(reason=_describe_reporter_failure(reporting))
+                if self._unsaved_assignment is not None and not reading.done():
+                    await self._on_assignment(self._unsaved_assignment)
                     continue
                 response = await self._read()
                 if response is grpc.aio.EOF:
@@ -469,7 +471,7 @@ class Session:
             await _cancel_and_wait(failover)
             await _cancel_and_wait(reporting)
 
-    async def _ask_for_leader(self, address: HostPort) -> HostPort | None:
+    async def _query_current_leader(self, address: HostPort) -> HostPort | None:
         """Report this node's probes of the leader to a scheduler; return the leader it names."""
         certificate = self._settings.certificate
         tls = None if certificate is None else await certificate.current()
@@ -479,7 +481,9 @@ class Session:
             cluster_id = self.identity.cluster_id
             assert cluster_id is not None, "it has a stream"
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                await _write(call, UP.to_proto(self._hello(), cluster_id=id_bytes(cluster_id)))
+                await _write(
+                    call, UP.to_proto(self._build_hello(), cluster_id=id_bytes(cluster_id))
+                )
                 response = await _read_message(call)
             message = None if response is grpc.aio.EOF else DOWN.from_proto(response)
         except (grpc.aio.AioRpcError, TimeoutError, DrayError):
@@ -490,23 +494,23 @@ class Session:
             return message.leader
         return address if isinstance(message, Welcome) else None
 
-    def _begin_read(self) -> asyncio.Task[Any]:
+    def _ensure_read_task(self) -> asyncio.Task[Any]:
         """Return the pending read. It is never cancelled, as that would end the whole stream."""
-        if self._reading is None:
-            self._reading = asyncio.create_task(_read_message(self._call))
-        return self._reading
+        if self._read_task is None:
+            self._read_task = asyncio.create_task(_read_message(self._call))
+        return self._read_task
 
     async def _read(self) -> Any:
         """Return the next message, or EOF; cancelling the call loses none."""
-        reading = self._begin_read()
+        reading = self._ensure_read_task()
         await asyncio.wait({reading})
-        self._reading = None
+        self._read_task = None
         return reading.result()
 
-    async def _end_calls(self) -> None:
+    async def _cancel_pending_io(self) -> None:
         """Cancel the pending read and write of an ended stream."""
-        pending = [task for task in (self._reading, self._writing) if task is not None]
-        self._reading = self._writing = None
+        pending = [task for task in (self._read_task, self._write_task) if task is not None]
+        self._read_task = self._write_task = None
         for task in pending:
             await _cancel_and_wait(task)
 
@@ -535,26 +539,28 @@ class Session:
 
     async def _on_assignment(self, message: AssignmentPush) -> None:
         assignment = message.assignment
-        self._unsaved = None
+        self._unsaved_assignment = None
         try:
             refused = await self._agent.take(assignment, message.projects)
         except DrayError as error:
             if not error.retryable:
                 raise
-            self._unsaved = message  # tried again until a newer one comes
+            self._unsaved_assignment = message  # tried again until a newer one comes
             refused = RejectedAssignment(RejectionKind.NOT_SAVED, str(error))
         reason = "" if refused is None else refused.reason
         if refused is not None:
             self._parts.log.warning("assignment refused", reason=refused.reason)
         await self._send(AssignmentResult(*assignment.version, refused is None, reason))
-        is_known = assignment.version == self._missed
-        if refused is not None and refused.kind is RejectionKind.SPEC_MISSING and not is_known:
-            self._missed = assignment.version  # once: a new stream sends every revision again
+        was_retried = assignment.version == self._missing_spec_version
+        if refused is not None and refused.kind is RejectionKind.SPEC_MISSING and not was_retried:
+            self._missing_spec_version = (
+                assignment.version
+            )  # once: a new stream sends every revision again
             raise Unavailable("a revision is missing that an earlier message may have contained")
 
     async def _on_config(self, message: node_messages.NodeConfig) -> None:
         assert self.config is not None
-        config = _with_seeds(_to_node_config(self.config.cluster, message), self.config)
+        config = _inherit_gossip_seeds(_to_node_config(self.config.cluster, message), self.config)
         self.authorities = message.authorities
         await self._store_config(config)
         await self._parts.configured(config)
@@ -562,10 +568,10 @@ class Session:
     async def _store_config(self, config: NodeConfig) -> None:
         """Keep a configuration, and save it if it is new."""
         if config != self.config:
-            await self._persist(self.config is None, self._parts.disk.write_config, config)
+            await self._write_to_disk(self.config is None, self._parts.disk.write_config, config)
             self.config = config
 
-    async def _persist(
+    async def _write_to_disk(
         self, is_needed: bool, write: Callable[[_Value], None], value: _Value
     ) -> None:
         """Write a value to disk; a failure is an error only if it `is_needed`, for joining.
@@ -582,17 +588,17 @@ class Session:
     async def _send(self, message: Up) -> None:
         cluster_id = self.identity.cluster_id
         request = UP.to_proto(message, cluster_id=id_bytes(cluster_id) if cluster_id else b"")
-        async with self._sending:
-            if self._writing is not None:  # its sender was cancelled, but the write was not
-                await asyncio.wait({self._writing}, timeout=WRITE_TIMEOUT_S)
-                _retrieve_exception(self._writing)
+        async with self._send_lock:
+            if self._write_task is not None:  # its sender was cancelled, but the write was not
+                await asyncio.wait({self._write_task}, timeout=WRITE_TIMEOUT_S)
+                _retrieve_exception(self._write_task)
             if self._call is None:
                 raise Unavailable("the stream has ended")
-            self._writing = asyncio.create_task(_write(self._call, request))
-            done, _ = await asyncio.wait({self._writing}, timeout=WRITE_TIMEOUT_S)
+            self._write_task = asyncio.create_task(_write(self._call, request))
+            done, _ = await asyncio.wait({self._write_task}, timeout=WRITE_TIMEOUT_S)
             if not done:
                 raise DeadlineExceeded(f"the leader has not read for {WRITE_TIMEOUT_S:g} s")
-            writing, self._writing = self._writing, None
+            writing, self._write_task = self._write_task, None
             writing.result()
 
     async def reconnect(self) -> None:
@@ -626,7 +632,7 @@ class Session:
 
         The leader may have run on this machine. Returns after `LEADER_WAIT_S` in any case.
         """
-        self._goodbye = GoodbyeKind.REBOOT
+        self._goodbye_kind = GoodbyeKind.REBOOT
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LEADER_WAIT_S):
                 while self.connection is None and not self._is_leaving:
@@ -638,10 +644,10 @@ class Session:
             return
         with contextlib.suppress(TimeoutError, DrayError, grpc.aio.AioRpcError):
             async with asyncio.timeout(GOODBYE_WAIT_S):
-                await self._send(Goodbye(self._goodbye))
-                await self._read_to_the_end()
+                await self._send(Goodbye(self._goodbye_kind))
+                await self._read_until_eof()
 
-    async def _read_to_the_end(self) -> None:
+    async def _read_until_eof(self) -> None:
         """Read and ignore messages until the leader ends the stream."""
         while await self._read() is not grpc.aio.EOF:
             continue
@@ -689,7 +695,7 @@ def _to_node_config(cluster: ClusterRecord, message: node_messages.NodeConfig) -
     )
 
 
-def _with_seeds(new: NodeConfig, old: NodeConfig | None) -> NodeConfig:
+def _inherit_gossip_seeds(new: NodeConfig, old: NodeConfig | None) -> NodeConfig:
     """Return a configuration with the old gossip seeds if it has none: only `Welcome` names any."""
     return new if old is None or new.gossip_seeds else replace(new, gossip_seeds=old.gossip_seeds)
 
@@ -704,7 +710,7 @@ def _format_epoch(epoch: Epoch) -> str:
     return f"{epoch.generation}/{epoch.create_revision}"
 
 
-def _disconnect_reason(task: asyncio.Task[None]) -> str:
+def _describe_reporter_failure(task: asyncio.Task[None]) -> str:
     """Return why the reports ended; a bug is raised, for the supervisor."""
     error = task.exception()
     while isinstance(error, BaseExceptionGroup):

@@ -55,9 +55,9 @@ class AnonymousVolumes:
         """Take the node's tasks from `tasks_of`; `changed` is called when a volume has changed."""
         self._runtime = runtime
         self._images = images
-        self._tasks_of = tasks_of
-        self._changed = changed
-        self._by_task: dict[TaskId, TaskVolumes] = {}
+        self._list_slot_tasks = tasks_of
+        self._on_volume_changed = changed
+        self._volumes_by_task: dict[TaskId, TaskVolumes] = {}
         self._lock = asyncio.Lock()  # two tasks of a slot must not choose the same volume
 
     async def provide(
@@ -72,9 +72,9 @@ class AnonymousVolumes:
         """
         if work.has_task_volumes:
             return TaskVolumes()
-        if former and work.task.task_id not in self._by_task:
+        if former and work.task.task_id not in self._volumes_by_task:
             await self.record_use(work, former)
-        known = self._by_task.get(work.task.task_id)
+        known = self._volumes_by_task.get(work.task.task_id)
         if known is not None and all(
             [await self._runtime.volume_exists(name) for name in known.names.values()]
         ):
@@ -85,24 +85,28 @@ class AnonymousVolumes:
             return declared
         targets = anonymous_targets(spec, declared, files)
         if not targets:
-            return self._by_task.setdefault(work.task.task_id, TaskVolumes())
+            return self._volumes_by_task.setdefault(work.task.task_id, TaskVolumes())
         async with self._lock:
-            chosen = await self._choose(work, targets)
+            chosen = await self._inherit_or_create_volumes(work, targets)
             if isinstance(chosen, TaskVolumes):
-                self._by_task[work.task.task_id] = chosen
+                self._volumes_by_task[work.task.task_id] = chosen
             return chosen
 
-    async def _choose(self, work: AttemptSpec, targets: Sequence[str]) -> TaskVolumes | Refused:
+    async def _inherit_or_create_volumes(
+        self, work: AttemptSpec, targets: Sequence[str]
+    ) -> TaskVolumes | Refused:
         """Inherit the slot's volumes, unless another task of the slot may still write to them."""
-        own = await self._runtime.inspect(container_name(work))
-        if own is not None and own.identity == work.identity:  # the step is repeated
-            return TaskVolumes(await self._label(own))
-        others = [s for s in self._tasks_of(work.task.slot) if s.task_id != work.task.task_id]
+        existing = await self._runtime.inspect(container_name(work))
+        if existing is not None and existing.identity == work.identity:  # the step is repeated
+            return TaskVolumes(await self._label_volumes(existing))
+        others = [
+            s for s in self._list_slot_tasks(work.task.slot) if s.task_id != work.task.task_id
+        ]
         writers = [
             state
             for state in others
             if not state.is_done
-            and (state.container_id or state.attempt > 1 or state.task_id in self._by_task)
+            and (state.container_id or state.attempt > 1 or state.task_id in self._volumes_by_task)
         ]
         if writers and not any(state.is_wanted for state in writers):
             text = "waits for the previous container to stop, whose anonymous volumes it gets"
@@ -111,7 +115,7 @@ class AnonymousVolumes:
             for attempt in range(max(1, state.attempt - 2), state.attempt + 1):
                 name = attempt_name(state.task_id, state.slot, attempt)
                 if (container := await self._runtime.inspect(name)) is not None:
-                    await self._label(container)
+                    await self._label_volumes(container)
         volumes = await self._runtime.volumes((LABEL_VOLUME_CLUSTER, work.cluster_id))
         names, remark = {}, ""
         for target in targets:
@@ -120,7 +124,7 @@ class AnonymousVolumes:
                 request = new_volume(work, target)
                 if (refused := await self._runtime.ensure_volume(request)) is not None:
                     return refused
-                self._changed()
+                self._on_volume_changed()
                 remark = STARTED_EMPTY if name else remark
                 name = request.name
             names[target] = name
@@ -128,19 +132,19 @@ class AnonymousVolumes:
 
     async def record_use(self, work: AttemptSpec, container_id: str) -> None:
         """Label the volumes of a task's container, which an earlier daemon may have created."""
-        known = self._by_task.get(work.task.task_id)
+        known = self._volumes_by_task.get(work.task.task_id)
         if work.has_task_volumes or (known is not None and not known.names):
             return
         container = await self._runtime.inspect(container_id, seen_within_s=INSPECTED_WITHIN_S)
         if container is not None:
-            self._by_task[work.task.task_id] = TaskVolumes(await self.keep(container))
+            self._volumes_by_task[work.task.task_id] = TaskVolumes(await self.keep(container))
 
     async def keep(self, container: Container) -> dict[str, str]:
         """Label a container's anonymous volumes so that they outlive it; return them by path."""
         async with self._lock:
-            return await self._label(container)
+            return await self._label_volumes(container)
 
-    async def _label(self, container: Container) -> dict[str, str]:
+    async def _label_volumes(self, container: Container) -> dict[str, str]:
         identity = container.identity
         if identity is None or not container.volumes:
             return {}
@@ -161,9 +165,9 @@ class AnonymousVolumes:
                 except DrayError:
                     if mount.is_anonymous:
                         raise  # it would be removed with the container; others only lack the time
-                self._changed()
+                self._on_volume_changed()
         return names
 
     def forget(self, task_id: TaskId) -> None:
         """Forget a task; its volumes stay."""
-        self._by_task.pop(task_id, None)
+        self._volumes_by_task.pop(task_id, None)

@@ -77,7 +77,7 @@ class ContentFiles:
             run_folder: For secrets; on tmpfs.
         """
         self._source = source
-        self._directories = {
+        self._directory_by_kind = {
             ContentKind.CONFIG: data_folder / "configs",
             ContentKind.SECRET: run_folder / "secrets",
         }
@@ -99,7 +99,8 @@ class ContentFiles:
         bindings = []
         for number, request in enumerate(requests):
             paths = {
-                kind: self._directories[kind] / task_id / f"{number}" for kind in self._directories
+                kind: self._directory_by_kind[kind] / task_id / f"{number}"
+                for kind in self._directory_by_kind
             }
             path = await asyncio.to_thread(_find_current_file, paths.values(), request)
             if path is None:
@@ -108,7 +109,7 @@ class ContentFiles:
                     return content
                 kind, data = content
                 path = paths[kind]
-                refused = await asyncio.to_thread(_write, path, data, request)
+                refused = await asyncio.to_thread(_write_content_file, path, data, request)
                 if refused is not None:
                     return refused
             bindings.append((str(path), request.mount.target))
@@ -119,21 +120,26 @@ class ContentFiles:
     ) -> tuple[ContentKind, bytes] | Refused:
         """Return a file's kind and content; a template that uses a secret becomes a secret."""
         ref = request.content
-        content = await self._fetch(project, ref)
+        content = await self._fetch_and_verify(project, ref)
         if isinstance(content, Refused):
             return content
         if not ref.template_driver:
             return ref.kind, content
         functions = await asyncio.to_thread(functions_of, content)
-        named: dict[ContentKind, dict[str, bytes]] = {kind: {} for kind in self._directories}
+        contents_by_kind: dict[ContentKind, dict[str, bytes]] = {
+            kind: {} for kind in self._directory_by_kind
+        }
         for other in requests:
             if other.content.kind.name.lower() in functions:
-                fetched = await self._fetch(project, other.content)
+                fetched = await self._fetch_and_verify(project, other.content)
                 if isinstance(fetched, Refused):
                     return fetched
-                named[other.content.kind][other.content.key] = fetched
+                contents_by_kind[other.content.kind][other.content.key] = fetched
         filled = await asyncio.to_thread(
-            fill, content, named[ContentKind.SECRET], named[ContentKind.CONFIG]
+            fill,
+            content,
+            contents_by_kind[ContentKind.SECRET],
+            contents_by_kind[ContentKind.CONFIG],
         )
         kind = ContentKind.SECRET if "secret" in functions else ref.kind
         if isinstance(filled, TemplateProblem):
@@ -143,7 +149,7 @@ class ContentFiles:
             return Refused(Refusal.INVALID, text)
         return kind, filled
 
-    async def _fetch(self, project: str, ref: ContentRef) -> bytes | Refused:
+    async def _fetch_and_verify(self, project: str, ref: ContentRef) -> bytes | Refused:
         what = f"{ref.kind.name.lower()} {ref.key}"
         try:
             fetched = await self._source.fetch(project, ref)
@@ -169,7 +175,7 @@ class ContentFiles:
         registry = registry_of(image)
         for ref in parts.contents:
             if ref.kind is ContentKind.REGISTRY_AUTH and ref.key == registry:
-                fetched = await self._fetch(parts.project, ref)
+                fetched = await self._fetch_and_verify(parts.project, ref)
                 return (
                     fetched
                     if isinstance(fetched, Refused)
@@ -179,22 +185,22 @@ class ContentFiles:
 
     async def remove(self, task_id: TaskId) -> None:
         """Remove the files of a task."""
-        for directory in self._directories.values():
+        for directory in self._directory_by_kind.values():
             await asyncio.to_thread(shutil.rmtree, directory / task_id, ignore_errors=True)
 
     async def keep_only(self, task_ids: frozenset[TaskId]) -> None:
         """Remove the files of all other tasks."""
-        await asyncio.to_thread(self._keep_only, task_ids)
+        await asyncio.to_thread(self._prune_other_tasks, task_ids)
 
-    def _keep_only(self, task_ids: frozenset[TaskId]) -> None:
-        for directory in self._directories.values():
+    def _prune_other_tasks(self, task_ids: frozenset[TaskId]) -> None:
+        for directory in self._directory_by_kind.values():
             with contextlib.suppress(FileNotFoundError):
                 for name in os.listdir(directory):
                     if name not in task_ids:
                         shutil.rmtree(directory / name, ignore_errors=True)
 
 
-def _digest_file(path: Path) -> Path:
+def _digest_path(path: Path) -> Path:
     return path.with_name(f"{path.name}.digest")
 
 
@@ -202,12 +208,12 @@ def _find_current_file(paths: Iterable[Path], request: FileRequest) -> Path | No
     """Return where the file exists with this content, or None."""
     for path in paths:
         with contextlib.suppress(OSError):
-            if path.exists() and _digest_file(path).read_bytes() == request.content.digest:
+            if path.exists() and _digest_path(path).read_bytes() == request.content.digest:
                 return path
     return None
 
 
-def _write(path: Path, content: bytes, request: FileRequest) -> Refused | None:
+def _write_content_file(path: Path, content: bytes, request: FileRequest) -> Refused | None:
     """Write a file with its owner and mode, then its digest beside it, which marks it complete."""
     mount = request.mount
     try:
@@ -220,14 +226,14 @@ def _write(path: Path, content: bytes, request: FileRequest) -> Refused | None:
         )
     try:
         make_directory(path.parent)
-        _digest_file(path).unlink(missing_ok=True)
+        _digest_path(path).unlink(missing_ok=True)
         path.unlink(missing_ok=True)
         descriptor = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_EXCL | os.O_CLOEXEC, 0o600)
         with os.fdopen(descriptor, "wb") as file:
             file.write(content)
             os.fchown(descriptor, *owner)
             os.fchmod(descriptor, mount.mode)
-        _digest_file(path).write_bytes(request.content.digest)
+        _digest_path(path).write_bytes(request.content.digest)
     except OSError as error:
         raise Unavailable(f"cannot write {path}: {error.strerror}") from error
     return None

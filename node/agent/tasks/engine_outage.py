@@ -23,15 +23,15 @@ __all__ = ["EngineOutage"]
 
 CHECK_INTERVAL_S: Final = 2.0  # a healthy engine reports an exit within tenths of a second
 PING_TIMEOUT_S: Final = 2.0
-_EXITED: Final = Correction(
+_EXITED_OVERRIDE: Final = Correction(
     Health.UNHEALTHY, "its process has exited, and the Docker Engine does not respond"
 )
 # Not UNHEALTHY: the reboot of a node is no failure of an update.
-_REBOOTED: Final = Correction(Health.STARTING, REBOOTED_REASON)
+_REBOOTED_OVERRIDE: Final = Correction(Health.STARTING, REBOOTED_REASON)
 
 
 class EngineOutage:
-    """Corrects the reports of tasks whose container has exited unknown to the engine."""
+    """Overrides the reports of tasks whose container has exited unnoticed by the engine."""
 
     def __init__(
         self, tasks: TaskTable, runtime: Runtime, clock: Clock, wake: Callable[[TaskId], None]
@@ -41,57 +41,68 @@ class EngineOutage:
         self._runtime = runtime
         self._clock = clock
         self._wake = wake
-        self._suspects: dict[str, Correction] = {}  # by container id
-        self._unstarted: set[str] = set()  # suspects whose start is repeated after a reboot
-        self._added = Signal()
+        self._unconfirmed_exits: dict[str, Correction] = {}  # by container id
+        self._restarting_container_ids: set[str] = (
+            set()
+        )  # those whose start is retried after a reboot
+        self._exit_recorded = Signal()
 
     def note_exit(self, container_id: str) -> None:
         """Note that the kernel has reported the exit of a container's process."""
-        self._suspects[container_id] = _EXITED
-        self._unstarted.discard(container_id)
-        self._added.send()
+        self._unconfirmed_exits[container_id] = _EXITED_OVERRIDE
+        self._restarting_container_ids.discard(container_id)
+        self._exit_recorded.send()
 
     def note_reboot(self) -> None:
         """Note that none of the stored containers runs, which is reported at once."""
         states = self._tasks.states.values()
-        self._suspects = {state.container_id: _REBOOTED for state in states if state.container_id}
-        self._unstarted = self._suspects.keys() - self._list_running()
-        self._tasks.correct(self._suspects)
-        self._added.send()
+        self._unconfirmed_exits = {
+            state.container_id: _REBOOTED_OVERRIDE for state in states if state.container_id
+        }
+        self._restarting_container_ids = (
+            self._unconfirmed_exits.keys() - self._list_running_container_ids()
+        )
+        self._tasks.correct(self._unconfirmed_exits)
+        self._exit_recorded.send()
 
     def clear(self, container_id: str) -> None:
         """Note that the engine has confirmed that a container runs."""
-        if container_id in self._suspects:
-            self._keep_only(self._suspects.keys() - {container_id})
+        if container_id in self._unconfirmed_exits:
+            self._forget_exits_except(self._unconfirmed_exits.keys() - {container_id})
 
     async def run(self) -> None:
-        """Check the suspects until cancelled."""
+        """Check the unconfirmed exits until cancelled."""
         while True:
-            if not self._suspects:
-                await self._added.wait(self._added.number)
+            if not self._unconfirmed_exits:
+                await self._exit_recorded.wait(self._exit_recorded.number)
             await self._clock.sleep(CHECK_INTERVAL_S)
             states = self._tasks.states.values()
             active = {state.container_id for state in states if not state.is_ended}
-            self._keep_only(active - (self._unstarted & self._list_running()))
-            if self._suspects and not await self._is_engine_responding():
-                self._tasks.correct(self._suspects)
-                self._finish_stops()
+            self._forget_exits_except(
+                active - (self._restarting_container_ids & self._list_running_container_ids())
+            )
+            if self._unconfirmed_exits and not await self._is_engine_responding():
+                self._tasks.correct(self._unconfirmed_exits)
+                self._complete_pending_stops()
 
-    def _list_running(self) -> set[str]:
+    def _list_running_container_ids(self) -> set[str]:
         states = self._tasks.states.values()
         return {state.container_id for state in states if state.state is AttemptState.RUNNING}
 
-    def _keep_only(self, container_ids: Set[str]) -> None:
-        """Forget all other suspects, and their corrections."""
-        self._suspects = {key: self._suspects[key] for key in self._suspects.keys() & container_ids}
+    def _forget_exits_except(self, container_ids: Set[str]) -> None:
+        """Forget all other unconfirmed exits, and their report overrides."""
+        self._unconfirmed_exits = {
+            key: self._unconfirmed_exits[key]
+            for key in self._unconfirmed_exits.keys() & container_ids
+        }
         corrected = self._tasks.corrections.keys() & container_ids
-        self._tasks.correct({key: self._suspects[key] for key in corrected})
+        self._tasks.correct({key: self._unconfirmed_exits[key] for key in corrected})
 
-    def _finish_stops(self) -> None:
+    def _complete_pending_stops(self) -> None:
         """End the tasks that were told to stop, so that a singleton can start elsewhere."""
         for state in tuple(self._tasks.states.values()):
             is_ordered = state.state is AttemptState.STOPPING and not state.is_wanted
-            if is_ordered and state.container_id in self._suspects:
+            if is_ordered and state.container_id in self._unconfirmed_exits:
                 self._tasks.apply(state.task_id, ContainerStopped())
                 self._wake(state.task_id)
 

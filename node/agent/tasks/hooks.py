@@ -23,7 +23,7 @@ async def run_hook(runtime: Runtime, container_id: str, hook: Hook) -> str:
         hook.command,
         user=hook.user,
         working_dir=hook.working_dir,
-        environment=tuple((each.name, each.value or "") for each in hook.environment),
+        environment=tuple((variable.name, variable.value or "") for variable in hook.environment),
         privileged=hook.privileged,
     )
     output = b""
@@ -47,10 +47,10 @@ async def stop_gracefully(
 
     Failures of hooks are ignored.
     """
-    began_at_s = clock.monotonic_s()
+    started_at_s = clock.monotonic_s()
     with contextlib.suppress(TimeoutError, DrayError):
         async with asyncio.timeout(spec.stop_grace_s):
             for hook in spec.pre_stop:
                 await run_hook(runtime, container_id, hook)
-    spent_s = clock.monotonic_s() - began_at_s if spec.pre_stop else 0.0
+    spent_s = clock.monotonic_s() - started_at_s if spec.pre_stop else 0.0
     await runtime.stop(container_id, signal="", grace_s=max(0.0, spec.stop_grace_s - spent_s))

@@ -33,8 +33,8 @@ PeerImage: TypeAlias = Callable[[TaskId], AsyncGenerator[bytes, None]]
 
 REGISTRY_PATIENCE_S: Final = 10.0  # without a manifest from the registry, before a copy is tried
 
-_Progress: TypeAlias = Callable[[PullProgress], None]
-_COPY_CANNOT_HELP: Final = (Refusal.DISK_FULL, Refusal.WRONG_PLATFORM, Refusal.INVALID)
+_ProgressCallback: TypeAlias = Callable[[PullProgress], None]
+_NO_PEER_COPY_REFUSALS: Final = (Refusal.DISK_FULL, Refusal.WRONG_PLATFORM, Refusal.INVALID)
 
 
 def is_local_enough(image: ImageOptions) -> bool:
@@ -55,11 +55,11 @@ class TaskImages:
         """Set where images come from; without `peer` none is copied."""
         self._runtime = runtime
         self._contents = contents
-        self._peer = peer
-        self._patience_s = patience_s
-        self._copying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._fetch_peer_image = peer
+        self._peer_copy_delay_s = patience_s
+        self._copy_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def ensure(self, work: AttemptSpec, progress: _Progress) -> Pulled | Refused:
+    async def ensure(self, work: AttemptSpec, progress: _ProgressCallback) -> Pulled | Refused:
         """Bring the image of an attempt to the node, as its pull policy says.
 
         Raises:
@@ -67,19 +67,19 @@ class TaskImages:
         """
         image = work.entry.template.container.image
         if is_local_enough(image):  # first: credentials come from a leader, which may be away
-            local = await self._find_local(image)
+            local = await self._find_local_image(image)
             if isinstance(local, Pulled):
                 return local
             if image.pull_policy is PullPolicy.NEVER:
-                return _with_name(image, local)
+                return _add_image_name_to_refusal(image, local)
         credentials = await self._contents.credentials(image.reference, work.parts)
         if isinstance(credentials, Refused):
             return credentials
-        if self._peer is not None and is_local_enough(image):
-            pulled = await self._pull_or_copy(work, credentials, self._peer, progress)
+        if self._fetch_peer_image is not None and is_local_enough(image):
+            pulled = await self._pull_or_copy(work, credentials, self._fetch_peer_image, progress)
         else:
             pulled = await self._runtime.pull(image, credentials=credentials, progress=progress)
-        return pulled if isinstance(pulled, Pulled) else _with_name(image, pulled)
+        return pulled if isinstance(pulled, Pulled) else _add_image_name_to_refusal(image, pulled)
 
     async def create(self, request: ContainerRequest) -> Created | Refused:
         """Create a container, from the copy of its image if that was not pulled."""
@@ -97,7 +97,7 @@ class TaskImages:
             return await self._runtime.image_volumes(copy_reference(image.reference))
         return paths
 
-    async def _find_local(self, image: ImageOptions) -> Pulled | Refused:
+    async def _find_local_image(self, image: ImageOptions) -> Pulled | Refused:
         """Return the image if it was pulled or copied before."""
         never = replace(image, pull_policy=PullPolicy.NEVER)
         local = await self._runtime.pull(never)
@@ -111,7 +111,7 @@ class TaskImages:
         work: AttemptSpec,
         credentials: RegistryCredentials | None,
         peer: PeerImage,
-        progress: _Progress,
+        progress: _ProgressCallback,
     ) -> Pulled | Refused:
         """Pull an image; copy it if its registry refuses, or is slow to respond."""
         image = work.entry.template.container.image
@@ -125,25 +125,27 @@ class TaskImages:
         pull = self._runtime.pull(image, credentials=credentials, progress=note)
         pulling = asyncio.create_task(pull, name="pull")
         try:
-            await asyncio.wait({pulling}, timeout=self._patience_s)
+            await asyncio.wait({pulling}, timeout=self._peer_copy_delay_s)
             if not pulling.done() and not has_layers.is_set():
                 with contextlib.suppress(DrayError):  # the registry may still respond
-                    return await self._copy(work, peer, progress)
+                    return await self._copy_from_peer(work, peer, progress)
             result = await pulling
         finally:
             pulling.cancel()
             await asyncio.gather(pulling, return_exceptions=True)
-        if isinstance(result, Pulled) or result.refusal in _COPY_CANNOT_HELP:
+        if isinstance(result, Pulled) or result.refusal in _NO_PEER_COPY_REFUSALS:
             return result
         try:
-            return await self._copy(work, peer, progress)
+            return await self._copy_from_peer(work, peer, progress)
         except NotFound:
             return result
         except DrayError as error:
             text = f"{result.message}; copying it from another node failed: {error.message}"
             return replace(result, message=text, retryable=True)
 
-    async def _copy(self, work: AttemptSpec, peer: PeerImage, progress: _Progress) -> Pulled:
+    async def _copy_from_peer(
+        self, work: AttemptSpec, peer: PeerImage, progress: _ProgressCallback
+    ) -> Pulled:
         """Copy an image from another node, once for all tasks that need it.
 
         Raises:
@@ -151,20 +153,20 @@ class TaskImages:
             DrayError: The copy failed.
         """
         image = work.entry.template.container.image
-        async with self._copying.setdefault(image.reference, asyncio.Lock()):
-            if isinstance(local := await self._find_local(image), Pulled):
+        async with self._copy_locks.setdefault(image.reference, asyncio.Lock()):
+            if isinstance(local := await self._find_local_image(image), Pulled):
                 return local
             async with contextlib.aclosing(peer(work.task.task_id)) as pieces:
                 first = await anext(pieces, b"")
-                archive = _with_progress(first, pieces, progress)
+                archive = _stream_with_progress(first, pieces, progress)
                 await self._runtime.import_image(copy_reference(image.reference), archive)
-            if isinstance(local := await self._find_local(image), Refused):
+            if isinstance(local := await self._find_local_image(image), Refused):
                 raise NotFound(local.message)
             return local
 
 
-async def _with_progress(
-    first: bytes, rest: AsyncIterator[bytes], progress: _Progress
+async def _stream_with_progress(
+    first: bytes, rest: AsyncIterator[bytes], progress: _ProgressCallback
 ) -> AsyncIterator[bytes]:
     size_bytes = len(first)
     yield first
@@ -174,7 +176,7 @@ async def _with_progress(
         yield piece
 
 
-def _with_name(image: ImageOptions, refused: Refused) -> Refused:
+def _add_image_name_to_refusal(image: ImageOptions, refused: Refused) -> Refused:
     """Return a refusal whose message names the image."""
     if refused.refusal is Refusal.IMAGE_NOT_FOUND and is_sent(image.reference):
         text = f"{image.reference} was built by `dray up`, and is not on this node"

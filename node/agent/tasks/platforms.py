@@ -14,7 +14,7 @@ from dray.node.runtime.interface import Pulled, Refusal, Refused, Runtime
 __all__ = ["BINFMT_DIRECTORY", "Platforms", "read_emulated"]
 
 BINFMT_DIRECTORY: Final = Path("/proc/sys/fs/binfmt_misc")
-_HANDLER_BYTES_MAX: Final = 4_096
+_BINFMT_FILE_BYTES_MAX: Final = 4_096
 _FOREIGN_IMAGES_MAX: Final = 1_024  # images
 
 
@@ -30,16 +30,16 @@ class Platforms:
                 blocks.
         """
         self._runtime = runtime
-        self._emulated = emulated
-        self._node = ""
-        self._foreign: dict[str, str] = {}
+        self._read_emulated_architectures = emulated
+        self._node_platform = ""
+        self._foreign_platform_by_digest: dict[str, str] = {}
 
     async def node_platform(self) -> str:
         """Return the node's own platform, such as "linux/amd64"."""
-        if not self._node:
+        if not self._node_platform:
             engine = await self._runtime.info()
-            self._node = f"{engine.os}/{engine.architecture}"
-        return self._node
+            self._node_platform = f"{engine.os}/{engine.architecture}"
+        return self._node_platform
 
     async def refusal(self, image: ImageOptions, pulled: Pulled) -> Refused | None:
         """Return why an image cannot run here; None if it can, or may.
@@ -49,23 +49,23 @@ class Platforms:
         """
         if not is_foreign(pulled.platform, await self.node_platform()):
             return None
-        self._foreign[pulled.image_digest] = pulled.platform
-        if len(self._foreign) > _FOREIGN_IMAGES_MAX:
-            del self._foreign[next(iter(self._foreign))]
-        emulated = await asyncio.to_thread(self._emulated)
+        self._foreign_platform_by_digest[pulled.image_digest] = pulled.platform
+        if len(self._foreign_platform_by_digest) > _FOREIGN_IMAGES_MAX:
+            del self._foreign_platform_by_digest[next(iter(self._foreign_platform_by_digest))]
+        emulated = await asyncio.to_thread(self._read_emulated_architectures)
         architecture = pulled.platform.split("/")[1]
         if image.platform or emulated is None or architecture in emulated:
             return None
         return Refused(
             Refusal.WRONG_PLATFORM,
-            f"image {image.reference} is {pulled.platform}, node is {self._node}: build it "
-            f"for {self._node}, or restrict the service to nodes with its own platform",
+            f"image {image.reference} is {pulled.platform}, node is {self._node_platform}: "
+            f"build it for {self._node_platform}, or restrict the service to nodes with its own platform",
         )
 
     def remark(self, image_digest: str) -> str:
         """Return a remark for a failed container of an image; empty if the platform fits."""
-        platform = self._foreign.get(image_digest, "")
-        return f"image is {platform}, node is {self._node}" if platform else ""
+        platform = self._foreign_platform_by_digest.get(image_digest, "")
+        return f"image is {platform}, node is {self._node_platform}" if platform else ""
 
 
 def read_emulated(directory: Path = BINFMT_DIRECTORY) -> frozenset[str] | None:
@@ -74,7 +74,7 @@ def read_emulated(directory: Path = BINFMT_DIRECTORY) -> frozenset[str] | None:
         if not (directory / "register").exists():
             return None  # not mounted here; there may be emulators all the same
         return architectures(
-            path.read_text(encoding="ascii", errors="replace")[:_HANDLER_BYTES_MAX]
+            path.read_text(encoding="ascii", errors="replace")[:_BINFMT_FILE_BYTES_MAX]
             for path in directory.iterdir()
             if path.name not in ("register", "status")
         )

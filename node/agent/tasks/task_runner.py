@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, Protocol
 
@@ -31,12 +30,12 @@ from dray.node.runtime.interface import PullProgress, Refusal, Refused
 
 __all__ = ["TaskContext", "TaskRunner"]
 
-_INTERRUPTIBLE: Final = frozenset({CommandKind.WAIT, CommandKind.PULL, CommandKind.WATCH})
+_INTERRUPTIBLE_COMMANDS: Final = frozenset({CommandKind.WAIT, CommandKind.PULL, CommandKind.WATCH})
 """Commands that are cancelled when the task is to stop.
 
 Creating and starting a container are not: a cancelled call leaves open whether it took effect.
 """
-_MAY_HAVE_STARTED: Final = frozenset({CommandKind.CREATE, CommandKind.START})
+_COMMANDS_WITH_LIVE_CONTAINER: Final = frozenset({CommandKind.CREATE, CommandKind.START})
 """Commands that may be repeated while their container runs: the disk is behind the engine."""
 
 
@@ -44,7 +43,7 @@ class TaskContext(Protocol):
     """What a task's runner needs to know of the node."""
 
     def work(self, state: TaskState) -> AttemptSpec:
-        """Return what the task's newest attempt runs."""
+        """Return the spec of the task's newest attempt."""
         ...
 
     def is_listed(self, task_id: TaskId) -> bool:
@@ -81,35 +80,36 @@ class TaskRunner:
         self._steps = steps
         self._context = context
         self._clock = clock
-        self._scope: asyncio.Timeout | None = None
-        self._actions: dict[CommandKind, Callable[[TaskState], object]] = {}
+        self._interrupt_scope: asyncio.Timeout | None = None
 
     def wake(self) -> None:
         """Make the runner reread the task's state after an external change."""
-        if self._scope is not None and not self._scope.expired():  # else it is about to reread it
-            self._scope.reschedule(asyncio.get_running_loop().time())
+        if (
+            self._interrupt_scope is not None and not self._interrupt_scope.expired()
+        ):  # else it is about to reread it
+            self._interrupt_scope.reschedule(asyncio.get_running_loop().time())
 
     async def run(self) -> None:
-        """Carry out commands until the task is forgotten."""
+        """Execute commands until the task is removed from the table."""
         while (state := self._tasks.states.get(self.task_id)) is not None:
             current = command(state)
             if current.kind is CommandKind.REST:
-                if await self._idle_or_remove(state):
+                if await self._wait_or_remove_finished_task(state):
                     return
                 continue
             event = await self._execute(current, state)
-            if current.kind in _MAY_HAVE_STARTED and isinstance(event, StepRefused):
-                event = await self._stop_before_refusal(event, state)
+            if current.kind in _COMMANDS_WITH_LIVE_CONTAINER and isinstance(event, StepRefused):
+                event = await self._stop_rejected_container(event, state)
             if event is not None and self.task_id in self._tasks.states:
                 after = self._tasks.apply(self.task_id, event)
                 if after.next_attempt_unix_s and not state.is_ended:
                     self._context.attempt_ended(after, event)
 
     async def _execute(self, current: Command, state: TaskState) -> Event | None:
-        """Carry out a command and return the resulting event; None: `wake` interrupted it."""
+        """Execute a command and return the resulting event; None: `wake` interrupted it."""
         try:
             with fail_if_abandoned():  # the leader may change while a secret is fetched
-                if current.kind in _INTERRUPTIBLE:
+                if current.kind in _INTERRUPTIBLE_COMMANDS:
                     return await self._execute_interruptible(current, state)
                 return await self._execute_with_deadline(current, state)
         except InternalError:
@@ -119,7 +119,7 @@ class TaskRunner:
                 return StepFailed(str(error))
             return StepRefused(Refused(Refusal.OTHER, str(error)))
 
-    async def _stop_before_refusal(self, event: StepRefused, state: TaskState) -> Event:
+    async def _stop_rejected_container(self, event: StepRefused, state: TaskState) -> Event:
         """Stop any container of a refused attempt, then return the refusal."""
         if not event.refused.retryable:
             try:
@@ -132,13 +132,13 @@ class TaskRunner:
 
     async def _execute_interruptible(self, current: Command, state: TaskState) -> Event | None:
         try:
-            async with asyncio.timeout(None) as self._scope:
+            async with asyncio.timeout(None) as self._interrupt_scope:
                 await self._wait_until_due(current)
                 return await self._run_step(current.kind, state)
         except TimeoutError:
             return None
         finally:
-            self._scope = None
+            self._interrupt_scope = None
 
     async def _execute_with_deadline(self, current: Command, state: TaskState) -> Event | None:
         if not await self._wait_unless_woken(current):
@@ -146,9 +146,9 @@ class TaskRunner:
         if current.kind is CommandKind.STOP:
             return await self._steps.stop(self._context.work(state), state)
         assert current.deadline_at_s is not None, state
-        left_s = current.deadline_at_s - self._clock.monotonic_s()
+        remaining_s = current.deadline_at_s - self._clock.monotonic_s()
         try:
-            async with asyncio.timeout(max(left_s, 0.0)):
+            async with asyncio.timeout(max(remaining_s, 0.0)):
                 return await self._run_step(current.kind, state)
         except TimeoutError:
             return DeadlinePassed()
@@ -156,19 +156,19 @@ class TaskRunner:
     async def _wait_unless_woken(self, current: Command) -> bool:
         """Wait until the command is due; return False if `wake` interrupted the wait."""
         try:
-            async with asyncio.timeout(None) as self._scope:
+            async with asyncio.timeout(None) as self._interrupt_scope:
                 await self._wait_until_due(current)
                 return True
         except TimeoutError:
             return False
         finally:
-            self._scope = None
+            self._interrupt_scope = None
 
     async def _wait_until_due(self, current: Command) -> None:
         """Wait until the command is due."""
-        left_s = current.until_at_s - self._clock.monotonic_s()
-        if left_s > 0:
-            await self._clock.sleep(left_s)
+        remaining_s = current.until_at_s - self._clock.monotonic_s()
+        if remaining_s > 0:
+            await self._clock.sleep(remaining_s)
 
     async def _run_step(self, kind: CommandKind, state: TaskState) -> Event | None:
         work = self._context.work(state)
@@ -178,7 +178,7 @@ class TaskRunner:
                     await self._context.may_start(self.task_id)
                 return WaitOver()
             case CommandKind.PULL:
-                return await self._pull(work)
+                return await self._pull_image(work)
             case CommandKind.CREATE:
                 await (
                     self._tasks.wait_flushed()
@@ -193,7 +193,7 @@ class TaskRunner:
             case CommandKind.STOP | CommandKind.REST:
                 raise AssertionError(kind)
 
-    async def _pull(self, work: AttemptSpec) -> Event:
+    async def _pull_image(self, work: AttemptSpec) -> Event:
         reference = work.entry.template.container.image.reference
 
         def note(progress: PullProgress) -> None:
@@ -204,18 +204,18 @@ class TaskRunner:
         finally:
             self._context.progress(reference, None)
 
-    async def _idle_or_remove(self, state: TaskState) -> bool:
+    async def _wait_or_remove_finished_task(self, state: TaskState) -> bool:
         """Wait for a change of an ended task; remove it if no longer listed, and return whether."""
         if self._context.is_listed(self.task_id) or self.task_id in self._tasks.orphans:
             try:
-                async with asyncio.timeout(None) as self._scope:
-                    with contextlib.suppress(DrayError):  # `forget` looks again
+                async with asyncio.timeout(None) as self._interrupt_scope:
+                    with contextlib.suppress(DrayError):  # `forget` retries
                         await self._steps.drop_precreated(self._context.work(state))
                     await asyncio.get_running_loop().create_future()
             except TimeoutError:
                 return False
             finally:
-                self._scope = None
+                self._interrupt_scope = None
         try:
             await self._tasks.wait_flushed()
             await self._steps.forget(self._context.work(state), state)

@@ -163,25 +163,27 @@ class Steps:
             peer_image: Fetches an image from another node; None: none is copied.
         """
         self._images = TaskImages(runtime, contents, peer_image)
-        self._anonymous = AnonymousVolumes(runtime, self._images, services.tasks_of, volume_made)
-        self._keep_output = keep_output
-        self._volume_made = volume_made
-        self._wait_for_readers = read_out
-        self._platforms = platforms
+        self._anonymous_volumes = AnonymousVolumes(
+            runtime, self._images, services.tasks_of, volume_made
+        )
+        self._retain_job_log = keep_output
+        self._on_volume_created = volume_made
+        self._wait_for_log_readers = read_out
+        self._platform_checker = platforms
         self._docker_sockets = docker_sockets
         self._runtime = runtime
         self._network = network
         self._contents = contents
         self._services = services
         self._clock = clock
-        self._precreated: dict[TaskId, _Precreated] = {}
+        self._precreated_by_task: dict[TaskId, _Precreated] = {}
 
     async def pull(self, work: AttemptSpec, progress: Callable[[PullProgress], None]) -> Event:
         """Bring the image to the node."""
         if (
-            ahead := self._precreated.get(work.task.task_id)
-        ) and ahead.work.attempt == work.attempt:
-            return ImageReady(ahead.image_digest)
+            precreated := self._precreated_by_task.get(work.task.task_id)
+        ) and precreated.work.attempt == work.attempt:
+            return ImageReady(precreated.image_digest)
         image = work.entry.template.container.image
         if not image.reference:  # an adopted container whose service no assignment has described
             return StepRefused(
@@ -191,52 +193,56 @@ class Steps:
                     retryable=True,
                 )
             )
-        done = await self._images.ensure(work, progress)
-        if isinstance(done, Refused):
-            return StepRefused(done)
-        refused = await self._platforms.refusal(image, done)
-        return ImageReady(done.image_digest) if refused is None else StepRefused(refused)
+        pulled = await self._images.ensure(work, progress)
+        if isinstance(pulled, Refused):
+            return StepRefused(pulled)
+        refused = await self._platform_checker.refusal(image, pulled)
+        return ImageReady(pulled.image_digest) if refused is None else StepRefused(refused)
 
     # ---- create ----------------------------------------------------------------------------------
 
     async def create(self, work: AttemptSpec) -> Event:
-        """Make volumes, files, addresses and the container, or find the container."""
-        precreated = await self._take_precreated(work)
+        """Create volumes, files, addresses and the container, or find the existing container."""
+        precreated = await self._pop_precreated_result(work)
         if isinstance(precreated, ContainerCreated):
             return precreated
         previous = replace(work, attempt=work.attempt - 1)
         before = await self.find(previous) if previous.attempt else None
-        return await self._create(work, before.container_id if before is not None else "")
+        return await self._create_container(work, before.container_id if before is not None else "")
 
     def _start_precreate(self, work: AttemptSpec, former: TaskState) -> None:
         """Start creating the next container while the engine still cleans up the previous one."""
-        making = self._services.begin(self._precreate(work, former.container_id))
-        self._precreated[work.task.task_id] = _Precreated(work, former.image_digest, making)
+        create_task = self._services.begin(self._precreate(work, former.container_id))
+        self._precreated_by_task[work.task.task_id] = _Precreated(
+            work, former.image_digest, create_task
+        )
 
     async def _precreate(self, work: AttemptSpec, former: str) -> Event | None:
         with contextlib.suppress(DrayError):  # `create` retries later
-            return await self._create(work, former)
+            return await self._create_container(work, former)
         return None
 
-    async def _take_precreated(self, work: AttemptSpec) -> Event | None:
+    async def _pop_precreated_result(self, work: AttemptSpec) -> Event | None:
         """Return the result of creating an attempt's container in advance, if there is one."""
-        ahead = self._precreated.get(work.task.task_id)
-        if ahead is None:
+        precreated = self._precreated_by_task.get(work.task.task_id)
+        if precreated is None:
             return None
-        making = ahead.making
-        await asyncio.wait({making})  # it is not cancelled with this: it might take effect anyway
-        self._precreated.pop(work.task.task_id, None)
-        if making.cancelled() or making.exception() is not None:
-            return None  # the node's tasks have begun again since
-        return making.result() if ahead.work.attempt == work.attempt else None
+        create_task = precreated.making
+        await asyncio.wait(
+            {create_task}
+        )  # it is not cancelled with this: it might take effect anyway
+        self._precreated_by_task.pop(work.task.task_id, None)
+        if create_task.cancelled() or create_task.exception() is not None:
+            return None  # the agent's loop has restarted since
+        return create_task.result() if precreated.work.attempt == work.attempt else None
 
     async def drop_precreated(self, work: AttemptSpec) -> None:
         """Remove a container that was created in advance for an attempt that will not run."""
-        precreated = await self._take_precreated(replace(work, attempt=work.attempt + 1))
+        precreated = await self._pop_precreated_result(replace(work, attempt=work.attempt + 1))
         if isinstance(precreated, ContainerCreated):
             await self._runtime.remove(precreated.container_id)
 
-    async def _create(self, work: AttemptSpec, former: str) -> Event:
+    async def _create_container(self, work: AttemptSpec, former: str) -> Event:
         """Create a container.
 
         Args:
@@ -244,7 +250,7 @@ class Steps:
             former: The previous attempt's container; empty if there is none. It is not looked up
                 here, because the engine does not respond about a container while cleaning it up.
         """
-        values = placeholders(work, await self._platforms.node_platform())
+        values = placeholders(work, await self._platform_checker.node_platform())
         filled = with_placeholders(work, values)
         if isinstance(filled, Refused):
             return StepRefused(filled)
@@ -263,7 +269,7 @@ class Steps:
         )
         if isinstance(files, Refused):
             return StepRefused(files)
-        anonymous = await self._anonymous.provide(work, former, (path for _, path in files))
+        anonymous = await self._anonymous_volumes.provide(work, former, (path for _, path in files))
         if isinstance(anonymous, Refused):
             return StepRefused(anonymous)
         shared = {}
@@ -273,7 +279,7 @@ class Steps:
                 text = f"no container of {service.service} runs on this node"
                 return StepRefused(Refused(Refusal.NETWORK_MISSING, text, retryable=True))
             shared[service] = container_id
-        attached = await self._attach(work, shared)
+        attached = await self._attach_network(work, shared)
         if isinstance(attached, AttachRefused):
             refused = Refused(Refusal.ADDRESS_TAKEN, attached.message, attached.retryable)
             return StepRefused(refused)
@@ -293,10 +299,10 @@ class Steps:
             created = Created(existing.container_id) if existing is not None else created
         if isinstance(created, Refused):
             return StepRefused(created)
-        remark = NOT_SERVED if mounts is None else anonymous.remark
+        warning = NOT_SERVED if mounts is None else anonymous.remark
         if created.dropped:
-            remark = f"this machine does not support {', '.join(created.dropped)}"
-        return ContainerCreated(created.container_id, attached.address, attached.address6, remark)
+            warning = f"this machine does not support {', '.join(created.dropped)}"
+        return ContainerCreated(created.container_id, attached.address, attached.address6, warning)
 
     async def _replace_docker_socket(
         self, work: AttemptSpec, mounts: tuple[Mount, ...]
@@ -306,7 +312,7 @@ class Steps:
         return mounts if sockets is None else await asyncio.to_thread(sockets.mounts, spec, mounts)
 
     async def _ensure_volumes(self, work: AttemptSpec, *, is_again: bool) -> VolumePlan | Refused:
-        """Make the volumes of a task; those that its last container had stay as they are."""
+        """Create the volumes of a task; those that its last container had stay as they are."""
         plan = volume_plan(work.entry.template.container.mounts, work.parts, work.cluster_id)
         if isinstance(plan, Refused):
             return plan
@@ -324,10 +330,10 @@ class Steps:
             if refused is not None:
                 return refused
         if plan.make:
-            self._volume_made()
+            self._on_volume_created()
         return plan
 
-    async def _attach(
+    async def _attach_network(
         self, work: AttemptSpec, shared: dict[ServiceKey, str]
     ) -> Attached | AttachRefused:
         network = non_cluster_network(work, shared)
@@ -352,7 +358,7 @@ class Steps:
         if isinstance(result, Refused) and self._services.has_lapsed(work.task.task_id):
             result = Refused(Refusal.OTHER, NOT_GRANTED, retryable=True)  # ended while it started
         if isinstance(result, Refused):
-            remark = self._platforms.remark(state.image_digest)
+            remark = self._platform_checker.remark(state.image_digest)
             if remark and result.refusal is Refusal.COMMAND_NOT_EXECUTABLE:
                 result = replace(result, message=f"{remark}: {result.message}")
             return StepRefused(result)
@@ -379,7 +385,7 @@ class Steps:
         )  # the container had exited, and a user ran `docker restart`
         container_id = state.container_id
         with contextlib.suppress(DrayError):  # repeated before the container is removed
-            await self._anonymous.record_use(work, container_id)
+            await self._anonymous_volumes.record_use(work, container_id)
         rules = TaskRules(work.entry.template.restart, is_job=work.entry.is_job)
         may_return = not rules.is_job and rules.restart.condition is not RestartCondition.NONE
 
@@ -397,7 +403,7 @@ class Steps:
             ended.exit_code
             and container.finished_unix_s - container.started_unix_s < PLATFORM_FAILURE_S
         ):
-            ended = replace(ended, remark=self._platforms.remark(state.image_digest))
+            ended = replace(ended, remark=self._platform_checker.remark(state.image_digest))
         now = self._now()
         if not ended.exit_code or restart_delay_after(state, ended, rules, now) is not None:
             return ended
@@ -422,10 +428,10 @@ class Steps:
             with contextlib.suppress(DrayError):
                 ended = replace(ended, oom_killed=await self._runtime.was_oom(container_id))
         if ended.exit_code and not ended.remark:
-            ended = replace(ended, remark=await self._last_output(container_id, timeout_s))
+            ended = replace(ended, remark=await self._read_log_tail(container_id, timeout_s))
         return ended
 
-    async def _last_output(self, container_id: str, timeout_s: float) -> str:
+    async def _read_log_tail(self, container_id: str, timeout_s: float) -> str:
         """Return the end of a container's output; empty when it cannot be read in time."""
         output = b""
         with contextlib.suppress(DrayError, TimeoutError):
@@ -456,33 +462,33 @@ class Steps:
         has_others = False
         if state.started_unix_s:
             has_others = await self._services.withdrawn(work.task.slot.service_key)
-        is_orderly = state.stop_cause is not None and state.stop_cause.is_orderly
-        if has_others and state.address and is_orderly:
+        is_graceful = state.stop_cause is not None and state.stop_cause.is_orderly
+        if has_others and state.address and is_graceful:
             await self._drain(container.pid, spec.stop_grace_s)
-        if is_orderly:
+        if is_graceful:
             await stop_gracefully(self._runtime, self._clock, container_id, spec)
         else:
             await self._runtime.stop(container_id, signal="", grace_s=spec.stop_grace_s)
-        await self._anonymous.record_use(work, container_id)
+        await self._anonymous_volumes.record_use(work, container_id)
         return ContainerStopped()
 
     async def _drain(self, pid: int, grace_s: float) -> None:
         """Wait until a container has no TCP connections left, for at most its grace period."""
-        ends_at_s = self._clock.monotonic_s() + grace_s
+        deadline_at_s = self._clock.monotonic_s() + grace_s
         with contextlib.suppress(DrayError):  # without a count there is nothing to wait for
             while await self._network.connections(pid):
-                left_s = ends_at_s - self._clock.monotonic_s()
-                if left_s <= 0:
+                remaining_s = deadline_at_s - self._clock.monotonic_s()
+                if remaining_s <= 0:
                     return
-                await self._clock.sleep(min(left_s, DRAIN_POLL_S))
+                await self._clock.sleep(min(remaining_s, DRAIN_POLL_S))
 
     # ---- clean up --------------------------------------------------------------------------------
 
     async def remove_outdated(self, work: AttemptSpec) -> None:
         """Remove the container of the attempt before the previous one, whose logs stay readable."""
-        former = replace(work, attempt=work.attempt - 2)
-        if former.attempt >= 1 and (container := await self.find(former)) is not None:
-            await self._remove(container)
+        outdated = replace(work, attempt=work.attempt - 2)
+        if outdated.attempt >= 1 and (container := await self.find(outdated)) is not None:
+            await self._remove_container(container)
 
     async def forget(self, work: AttemptSpec, state: TaskState) -> None:
         """Remove a task's containers, address and files from the node. Volumes stay."""
@@ -491,15 +497,17 @@ class Steps:
         for attempt in range(max(1, state.attempt - 2), state.attempt + 2):
             container = await self.find(replace(work, attempt=attempt))
             if container is not None:
-                if self._keep_output is not None:
-                    await self._keep_output(replace(work, attempt=attempt), container.container_id)
-                await self._remove(container)
-        self._anonymous.forget(state.task_id)
+                if self._retain_job_log is not None:
+                    await self._retain_job_log(
+                        replace(work, attempt=attempt), container.container_id
+                    )
+                await self._remove_container(container)
+        self._anonymous_volumes.forget(state.task_id)
         await self._network.release(state.task_id)
         await self._contents.remove(state.task_id)
 
-    async def _remove(self, container: Container) -> None:
-        """Remove a container once those who follow its logs have read all of them."""
-        await self._wait_for_readers(container.container_id)
-        await self._anonymous.keep(container)
+    async def _remove_container(self, container: Container) -> None:
+        """Remove a container once its log readers have finished."""
+        await self._wait_for_log_readers(container.container_id)
+        await self._anonymous_volumes.keep(container)
         await self._runtime.remove(container.container_id)

@@ -36,8 +36,10 @@ from dray.node.agent.disk.disk_format import pack_task, pack_tasks
 __all__ = ["Correction", "Signal", "TaskTable"]
 
 _WRITE_DEBOUNCE_S = 0.01
-_WRITE_RETRY_S = 1.0  # after a failed write
-_NO_RULES = TaskRules(RestartPolicy(delay_s=0.0))  # such a task waits for an assignment anyway
+_WRITE_RETRY_INTERVAL_S = 1.0  # after a failed write
+_DEFAULT_RESTART_RULES = TaskRules(
+    RestartPolicy(delay_s=0.0)
+)  # such a task waits for an assignment anyway
 
 
 class Signal:
@@ -45,12 +47,12 @@ class Signal:
 
     def __init__(self) -> None:
         self.number = 0
-        self._waiting: set[asyncio.Future[None]] = set()
+        self._waiters: set[asyncio.Future[None]] = set()
 
     def send(self) -> None:
         """Increase the number and wake all waiters."""
         self.number += 1
-        waiting, self._waiting = self._waiting, set()
+        waiting, self._waiters = self._waiters, set()
         for future in waiting:
             if not future.done():
                 future.set_result(None)
@@ -59,11 +61,11 @@ class Signal:
         """Return the number once it is above `after`."""
         while self.number <= after:
             future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiting.add(future)
+            self._waiters.add(future)
             try:
                 await future
             finally:
-                self._waiting.discard(future)
+                self._waiters.discard(future)
         return self.number
 
 
@@ -76,7 +78,7 @@ class Correction:
 
 
 @dataclass(frozen=True, slots=True)
-class _HeldReport:
+class _FrozenReport:
     """The report that stays pinned for a task while an attempt's exit is being reported."""
 
     attempt: int
@@ -108,17 +110,17 @@ class TaskTable:
         self._write = write
         self._boot_id = ""
         self._states: dict[TaskId, TaskState] = {}
-        self._rules: dict[TaskId, TaskRules] = {}
-        self._entries: dict[TaskId, _Entry] = {}
-        self._stored: dict[TaskId, _Entry] = {}
-        self._held: dict[TaskId, _HeldReport] = {}
+        self._rules_by_task: dict[TaskId, TaskRules] = {}
+        self._encoded_tasks: dict[TaskId, _Entry] = {}
+        self._persisted_tasks: dict[TaskId, _Entry] = {}
+        self._frozen_reports: dict[TaskId, _FrozenReport] = {}
         self.corrections: Mapping[str, Correction] = {}
         """By container id; set by `correct`."""
         self.paused: frozenset[str] = frozenset()
-        """The ids of containers that somebody has paused; set by `set_paused`."""
-        self._persisted: dict[TaskId, AttemptReport] = {}
-        self._persisted_number = -1
-        self._writing = asyncio.Lock()
+        """The ids of containers that a user has paused; set by `set_paused`."""
+        self._reports: dict[TaskId, AttemptReport] = {}
+        self._persisted_version = -1
+        self._write_lock = asyncio.Lock()
         self.orphans: frozenset[TaskId] = frozenset()
         self.changed = Signal()
         """Sent when any task changes."""
@@ -133,7 +135,7 @@ class TaskTable:
     @property
     def reports(self) -> Mapping[TaskId, AttemptReport]:
         """The reports for the leader: each task's state that is on the disk, or an earlier one."""
-        return MappingProxyType(self._persisted)
+        return MappingProxyType(self._reports)
 
     def now(self) -> Now:
         """Return the time on both clocks."""
@@ -147,14 +149,16 @@ class TaskTable:
         self.changed.send()
 
     def set_rules(self, assigned: AssignedTasks) -> None:
-        """Take the restart rules of the assigned tasks."""
+        """Store the restart rules of the assigned tasks."""
         for task in assigned.assignment.tasks:
             entry = assigned.entry(task)
-            self._rules[task.task_id] = TaskRules(entry.template.restart, is_job=entry.is_job)
+            self._rules_by_task[task.task_id] = TaskRules(
+                entry.template.restart, is_job=entry.is_job
+            )
 
     def rules(self, task_id: TaskId) -> TaskRules:
         """Return the restart rules of a task; the default ones when its revision is not known."""
-        return self._rules.get(task_id, _NO_RULES)
+        return self._rules_by_task.get(task_id, _DEFAULT_RESTART_RULES)
 
     def add(self, state: TaskState) -> None:
         """Add a task."""
@@ -203,8 +207,8 @@ class TaskTable:
 
     def hold(self, state: TaskState) -> None:
         """Freeze the report of a task whose attempt has ended, until `report_exit`."""
-        last = self._persisted.get(state.task_id) or attempt_report(state)
-        self._held[state.task_id] = _HeldReport(state.attempt, last)
+        last = self._reports.get(state.task_id) or attempt_report(state)
+        self._frozen_reports[state.task_id] = _FrozenReport(state.attempt, last)
 
     def report_exit(self, state: TaskState, reason: str) -> None:
         """Report the end of an attempt; the report stays until `release`, even after a restart.
@@ -220,28 +224,30 @@ class TaskTable:
             if current is not None and current.version == state.version:
                 self._states[state.task_id] = replace(current, reason=reason)
                 self.changed.send()
-        held = self._held.get(state.task_id)
+        held = self._frozen_reports.get(state.task_id)
         if held is not None and held.attempt == state.attempt:
-            self._held[state.task_id] = _HeldReport(state.attempt, attempt_report(explained))
+            self._frozen_reports[state.task_id] = _FrozenReport(
+                state.attempt, attempt_report(explained)
+            )
             self._update_reports()
 
     def release(self, state: TaskState) -> None:
         """Resume reporting a task's current state, unless a later attempt has ended meanwhile."""
-        held = self._held.get(state.task_id)
+        held = self._frozen_reports.get(state.task_id)
         if held is not None and held.attempt == state.attempt:
-            del self._held[state.task_id]
+            del self._frozen_reports[state.task_id]
             self._update_reports()
 
     def release_all(self) -> None:
         """Resume reporting the current state of all tasks."""
-        self._held.clear()
+        self._frozen_reports.clear()
         self._update_reports()
 
     def remove(self, task_id: TaskId) -> None:
         """Forget a task."""
         self._states.pop(task_id, None)
-        self._held.pop(task_id, None)
-        self._rules.pop(task_id, None)
+        self._frozen_reports.pop(task_id, None)
+        self._rules_by_task.pop(task_id, None)
         self.orphans -= {task_id}
         self.changed.send()
 
@@ -288,7 +294,7 @@ class TaskTable:
                 if not error.retryable:
                     raise
                 self._log.warning("cannot store tasks", error=str(error))
-                await self._clock.sleep(_WRITE_RETRY_S)
+                await self._clock.sleep(_WRITE_RETRY_INTERVAL_S)
                 number = -1
 
     async def wait_flushed(self) -> None:
@@ -297,42 +303,43 @@ class TaskTable:
         Raises:
             DrayError: The write failed (retryable).
         """
-        wanted = self.changed.number
-        async with self._writing:
-            if self._persisted_number >= wanted:
+        required_version = self.changed.number
+        async with self._write_lock:
+            if self._persisted_version >= required_version:
                 return
             number = self.changed.number
-            self._entries = {
+            self._encoded_tasks = {
                 task_id: entry
-                if (entry := self._entries.get(task_id)) is not None and entry.state is state
+                if (entry := self._encoded_tasks.get(task_id)) is not None and entry.state is state
                 else _Entry(state, attempt_report(state), pack_task(state))
                 for task_id, state in self._states.items()
             }
-            reports = {task_id: entry.report for task_id, entry in self._entries.items()}
-            packed = [entry.packed for entry in self._entries.values()]
+            reports = {task_id: entry.report for task_id, entry in self._encoded_tasks.items()}
+            packed = [entry.packed for entry in self._encoded_tasks.values()]
             data = pack_tasks(packed, self.orphans, self._boot_id)
             try:
                 await asyncio.to_thread(self._write, data)
             except DrayError as error:
-                self._persisted = _mark_unsaved(self._persisted, reports, str(error))
+                self._reports = _annotate_unsaved_reports(self._reports, reports, str(error))
                 self.persisted.send()
                 raise
-            self._stored = self._entries
-            self._persisted_number = number
+            self._persisted_tasks = self._encoded_tasks
+            self._persisted_version = number
         self._update_reports()
 
     def _update_reports(self) -> None:
         """Rebuild the reports for the leader, unless nothing has been persisted yet."""
-        if self._persisted_number < 0:
+        if self._persisted_version < 0:
             return
-        self._persisted = {
-            task_id: self._report(task_id, entry) for task_id, entry in self._stored.items()
+        self._reports = {
+            task_id: self._build_report(task_id, entry)
+            for task_id, entry in self._persisted_tasks.items()
         }
         self.persisted.send()
 
-    def _report(self, task_id: TaskId, entry: _Entry) -> AttemptReport:
+    def _build_report(self, task_id: TaskId, entry: _Entry) -> AttemptReport:
         """Return a task's report, which is never ahead of the persisted state."""
-        held, state = self._held.get(task_id), entry.state
+        held, state = self._frozen_reports.get(task_id), entry.state
         correction = self.corrections.get(state.container_id)
         if correction is None and state.container_id in self.paused:
             reason = (
@@ -351,13 +358,13 @@ class TaskTable:
         )
 
 
-def _mark_unsaved(
-    persisted: Mapping[TaskId, AttemptReport], now: Mapping[TaskId, AttemptReport], reason: str
+def _annotate_unsaved_reports(
+    persisted: Mapping[TaskId, AttemptReport], current: Mapping[TaskId, AttemptReport], reason: str
 ) -> dict[TaskId, AttemptReport]:
     """Return the reports while writing fails: the stored states, with the error as the reason."""
     reports = {}
     for task_id, before in persisted.items():
-        after = now.get(task_id)
+        after = current.get(task_id)
         is_new = after is not None and (after.attempt, after.state) > (before.attempt, before.state)
         reports[task_id] = replace(before, reason=reason[:REASON_LENGTH_MAX]) if is_new else before
     return reports

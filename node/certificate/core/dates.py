@@ -17,12 +17,14 @@ __all__ = [
     "retry_bounds_s",
 ]
 
-_RENEW_AT_SHARE: Final = 1 / 3  # share of the validity period that is left
-_JITTER_SHARE: Final = 1 / 30  # share of the validity period: nodes that joined together spread out
+_RENEW_AT_REMAINING_FRACTION: Final = 1 / 3  # share of the validity period that is left
+_JITTER_FRACTION: Final = (
+    1 / 30
+)  # share of the validity period: nodes that joined together spread out
 _ROTATION_JITTER_S: Final = 240.0
-_WARN_AT_SHARE: Final = 1 / 12
-_WARN_BEFORE_S: Final = 7 * 86_400.0
-_POLLS_MIN: Final = 60  # minimum number of polls in a validity period
+_WARN_AT_REMAINING_FRACTION: Final = 1 / 12
+_WARN_BEFORE_EXPIRY_S: Final = 7 * 86_400.0
+_POLLS_PER_VALIDITY_MIN: Final = 60  # minimum number of polls in a validity period
 _POLL_INTERVAL_S: Final = 10.0
 _RETRY_MIN_S: Final = 10.0
 _RETRY_MAX_S: Final = 3_600.0
@@ -35,7 +37,9 @@ def renew_unix_s(life: Validity, chance: float) -> float:
         life: The certificate's validity period.
         chance: Jitter from 0 to 1, drawn once per certificate.
     """
-    return life.ends_unix_s - life.length_s * (_RENEW_AT_SHARE - _JITTER_SHARE * chance)
+    return life.ends_unix_s - life.length_s * (
+        _RENEW_AT_REMAINING_FRACTION - _JITTER_FRACTION * chance
+    )
 
 
 def renew_after_rotation_unix_s(life: Validity, now_unix_s: float, chance: float) -> float:
@@ -46,23 +50,25 @@ def renew_after_rotation_unix_s(life: Validity, now_unix_s: float, chance: float
         now_unix_s: When the rotation was noticed.
         chance: Jitter from 0 to 1, which spreads the renewals of many nodes.
     """
-    return now_unix_s + chance * min(_ROTATION_JITTER_S, life.length_s / _POLLS_MIN)
+    return now_unix_s + chance * min(_ROTATION_JITTER_S, life.length_s / _POLLS_PER_VALIDITY_MIN)
 
 
 def retry_bounds_s(life: Validity) -> tuple[float, float]:
     """Return the initial and maximum retry delay, each at most 1/60 of the validity period."""
-    share_s = life.length_s / _POLLS_MIN
+    share_s = life.length_s / _POLLS_PER_VALIDITY_MIN
     return min(_RETRY_MIN_S, share_s), min(_RETRY_MAX_S, share_s)
 
 
 def poll_interval_s(life: Validity) -> float:
     """Return the interval between checks of whether a renewal is due."""
-    return min(_POLL_INTERVAL_S, life.length_s / _POLLS_MIN)
+    return min(_POLL_INTERVAL_S, life.length_s / _POLLS_PER_VALIDITY_MIN)
 
 
 def is_expiring_soon(life: Validity, now_unix_s: float) -> bool:
     """Return whether a certificate expires so soon that an operator should be warned."""
-    return life.ends_unix_s - now_unix_s < min(_WARN_BEFORE_S, life.length_s * _WARN_AT_SHARE)
+    return life.ends_unix_s - now_unix_s < min(
+        _WARN_BEFORE_EXPIRY_S, life.length_s * _WARN_AT_REMAINING_FRACTION
+    )
 
 
 def date(unix_s: float) -> str:

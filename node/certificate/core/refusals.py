@@ -67,7 +67,7 @@ def diagnose_tls_failure(
     server_validity, address = shown.life, str(shown.address)
     if server_validity is None:
         problem = f"the scheduler at {address} has a certificate from another authority"
-        return Refusal(problem, _remedy(address, is_issued))
+        return Refusal(problem, _describe_remedy(address, is_issued))
     if (
         shown.is_accepted
         and server_validity.begins_unix_s <= now_unix_s <= server_validity.ends_unix_s
@@ -77,44 +77,46 @@ def diagnose_tls_failure(
     if clock := _check_clock(server_validity, now_unix_s, age_max_s):
         return clock
     if now_unix_s > server_validity.ends_unix_s:
-        ended = date(server_validity.ends_unix_s)
-        problem = f"the certificate of the scheduler at {address} expired on {ended}"
+        expiry = date(server_validity.ends_unix_s)
+        problem = f"the certificate of the scheduler at {address} expired on {expiry}"
         return Refusal(problem, f"renew it, or correct this machine's clock: {_SET_CLOCK_COMMAND}")
     return _check_expiry(own, address, now_unix_s, is_issued) or Refusal(
         f"the scheduler at {address} refuses this machine's certificate",
-        _remedy(address, is_issued),
+        _describe_remedy(address, is_issued),
     )
 
 
 def _check_expiry(
-    own: Validity, address: str, now_unix_s: float, is_issued: bool
+    validity: Validity, address: str, now_unix_s: float, is_issued: bool
 ) -> Refusal | None:
-    if now_unix_s <= own.ends_unix_s:
+    if now_unix_s <= validity.ends_unix_s:
         return None
-    problem = f"this machine's certificate expired on {date(own.ends_unix_s)}"
-    return Refusal(problem, _remedy(address, is_issued))
+    problem = f"this machine's certificate expired on {date(validity.ends_unix_s)}"
+    return Refusal(problem, _describe_remedy(address, is_issued))
 
 
-def _remedy(address: str, is_issued: bool) -> str:
+def _describe_remedy(address: str, is_issued: bool) -> str:
     if is_issued:
         return f"`dray join {address} --token …`: the machine keeps its id and its containers"
     return "give it a certificate from the schedulers' authority (tls_cert)"
 
 
-def _check_clock(known: Validity, now_unix_s: float, age_max_s: float = math.inf) -> Refusal | None:
+def _check_clock(
+    validity: Validity, now_unix_s: float, age_max_s: float = math.inf
+) -> Refusal | None:
     """Return a clock problem if a certificate's issue time proves that the clock is wrong.
 
     Args:
-        known: The validity period of a certificate that has already been issued.
+        validity: The validity period of a certificate that has already been issued.
         now_unix_s: The clock.
         age_max_s: The certificate's maximum possible age.
     """
-    age_s = now_unix_s - known.made_unix_s
-    off_s = min(0.0, age_s) or max(0.0, age_s - age_max_s)
-    if abs(off_s) <= _SKEW_TOLERANCE_S:
+    age_s = now_unix_s - validity.made_unix_s
+    skew_s = min(0.0, age_s) or max(0.0, age_s - age_max_s)
+    if abs(skew_s) <= _SKEW_TOLERANCE_S:
         return None
-    side = "fast" if off_s > 0 else "slow"
+    side = "fast" if skew_s > 0 else "slow"
     problem = (
-        f"this machine's clock says {date(now_unix_s)} and is at least {days(abs(off_s))} {side}"
+        f"this machine's clock says {date(now_unix_s)} and is at least {days(abs(skew_s))} {side}"
     )
     return Refusal(problem, f"set it: {_SET_CLOCK_COMMAND}", is_clock=True)

@@ -21,8 +21,8 @@ __all__ = [
 
 INODES_FREE_MIN_SHARE: Final = 0.03
 _MIB: Final = 1024**2
-_ROUND_CPU_MILLIS: Final = 10
-_ROUND_BYTES: Final = _MIB
+_CPU_ROUNDING_MILLIS: Final = 10
+_ROUNDING_BYTES: Final = _MIB
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +82,7 @@ class HostReading:
 def reserve_of(
     reading: HostReading, cpu_millis: int | None = None, memory_bytes: int | None = None
 ) -> Reserve:
-    """Return the reserve: as configured, or by the machine's size.
+    """Return the system reserve: as configured, or based on the host's size.
 
     The defaults are 2 % of the CPUs, at least 50 millis, and 5 % of memory, at least 256 MiB; never
     more than a quarter.
@@ -114,7 +114,7 @@ def capacity_of(
 
 
 def usage_of(before: HostReading | None, now: HostReading) -> NodeUsage:
-    """Return the machine's use, rounded so that noise causes no reports (10 millis, 1 MiB).
+    """Return the host's usage, rounded so that noise causes no reports (10 millis, 1 MiB).
 
     Args:
         before: The previous reading; None: the CPU's use is not known yet.
@@ -126,9 +126,11 @@ def usage_of(before: HostReading | None, now: HostReading) -> NodeUsage:
         cpu_millis = round(1000 * busy_s / (now.at_s - before.at_s))
     disk = now.engine_disk
     return NodeUsage(
-        cpu_millis=_round_to(min(cpu_millis, now.cpus * 1000), _ROUND_CPU_MILLIS),
-        memory_bytes=_round_to(now.memory_total_bytes - now.memory_available_bytes, _ROUND_BYTES),
-        disk_bytes=_round_to(disk.total_bytes - disk.free_bytes, _ROUND_BYTES),
+        cpu_millis=_round_to(min(cpu_millis, now.cpus * 1000), _CPU_ROUNDING_MILLIS),
+        memory_bytes=_round_to(
+            now.memory_total_bytes - now.memory_available_bytes, _ROUNDING_BYTES
+        ),
+        disk_bytes=_round_to(disk.total_bytes - disk.free_bytes, _ROUNDING_BYTES),
         inodes_free=_round_to(disk.inodes_free, 1000),
         pids=now.pids,
         cpu_pressure_millis=now.cpu_pressure_millis,

@@ -17,7 +17,7 @@ __all__ = ["SKEW_MAX_S", "TRANSIT_MAX_S", "ClockCheck"]
 
 SKEW_MAX_S: Final = 2.0  # tolerated offset; NTP keeps it far below
 TRANSIT_MAX_S: Final = 2.0  # assumed limit for the delay of a message that is not an answer
-_SET_BACK_S: Final = 60.0  # no message is this late: the scheduler's clock was corrected
+_CLOCK_STEP_BACK_MIN_S: Final = 60.0  # no message is this late: the scheduler's clock was corrected
 _SAMPLES_MAX: Final = 8
 
 
@@ -43,7 +43,10 @@ class ClockCheck:
         """
         if sent_unix_s > 0:
             transit_max_s = TRANSIT_MAX_S if asked_at_s is None else at_s - asked_at_s
-            if self._samples and sent_unix_s - at_s < max(self._samples)[0] - _SET_BACK_S:
+            if (
+                self._samples
+                and sent_unix_s - at_s < max(self._samples)[0] - _CLOCK_STEP_BACK_MIN_S
+            ):
                 self._samples.clear()
             self._samples.append((sent_unix_s - at_s, transit_max_s))
 
@@ -57,19 +60,19 @@ class ClockCheck:
         if not self._samples:
             return 0.0
         scheduler_offset_s, transit_max_s = max(self._samples)
-        most_s = unix_s - at_s - scheduler_offset_s
-        least_s = most_s - transit_max_s
-        if least_s > SKEW_MAX_S:
-            return least_s
-        return most_s if most_s < -SKEW_MAX_S else 0.0
+        max_skew_s = unix_s - at_s - scheduler_offset_s
+        min_skew_s = max_skew_s - transit_max_s
+        if min_skew_s > SKEW_MAX_S:
+            return min_skew_s
+        return max_skew_s if max_skew_s < -SKEW_MAX_S else 0.0
 
     def fault(self, at_s: float, unix_s: float) -> str:
         """Return the fault message, or an empty string if the clock is right."""
-        off_s = self.off_s(at_s, unix_s)
-        if off_s == 0.0:
+        skew_s = self.off_s(at_s, unix_s)
+        if skew_s == 0.0:
             return ""
-        side = "ahead of" if off_s > 0 else "behind"
+        side = "ahead of" if skew_s > 0 else "behind"
         return (
-            f"this machine's clock is {abs(off_s):.0f} s {side} the leader's: synchronize both by "
+            f"this machine's clock is {abs(skew_s):.0f} s {side} the leader's: synchronize both by "
             "NTP (chrony or systemd-timesyncd); logs of several nodes are merged by time"
         )

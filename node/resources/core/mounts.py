@@ -19,8 +19,8 @@ __all__ = ["MOUNTS_MAX", "network_mounts"]
 MOUNTS_MAX: Final = 64
 """Mounts that are reported; a network one that lies beyond counts as local, with all below it."""
 
-_TEXT_MAX: Final = 1_024  # characters of a path or an export
-_KINDS: Final = frozenset(
+_PATH_LENGTH_MAX: Final = 1_024  # characters of a path or an export
+_NETWORK_FS_TYPES: Final = frozenset(
     {
         "ceph", "cifs", "fuse.glusterfs", "fuse.juicefs", "fuse.sshfs", "lustre", "nfs", "nfs4",
         "smb3",
@@ -29,8 +29,8 @@ _KINDS: Final = frozenset(
 """File system types whose source identifies the data, regardless of the client."""
 
 # A localhost server is a different one on each host. With Gluster it is the same pool.
-_LOCAL_SERVER: Final = re.compile(r"(//|.*@)?(localhost|127\.[\d.]+|\[?::1\]?)([:/]|$)")
-_ESCAPE: Final = re.compile(r"\\([0-7]{3})")
+_LOCAL_SERVER_PATTERN: Final = re.compile(r"(//|.*@)?(localhost|127\.[\d.]+|\[?::1\]?)([:/]|$)")
+_OCTAL_ESCAPE_PATTERN: Final = re.compile(r"\\([0-7]{3})")
 
 
 class _Mount(NamedTuple):
@@ -51,33 +51,35 @@ def network_mounts(mountinfo: str) -> tuple[NetworkMount, ...]:
     Args:
         mountinfo: The text of /proc/self/mountinfo.
     """
-    if not any(f" - {kind} " in mountinfo for kind in _KINDS):
+    if not any(f" - {kind} " in mountinfo for kind in _NETWORK_FS_TYPES):
         return ()
     mounts = {
         parsed.number: parsed for line in mountinfo.splitlines() if (parsed := _parse_line(line))
     }
-    below: dict[str, list[_Mount]] = {}
+    children: dict[str, list[_Mount]] = {}
     for mount in mounts.values():
         if mount.parent != mount.number:
-            below.setdefault(mount.parent, []).append(mount)
+            children.setdefault(mount.parent, []).append(mount)
     visible = [
         candidate
         for candidate in mounts.values()
-        if _find_visible_mount(candidate.path, mounts, below) is candidate
+        if _find_visible_mount(candidate.path, mounts, children) is candidate
     ]
     visible.sort(key=lambda entry: entry.path)
     reported: list[NetworkMount] = []
     outermost = ""
     for mount in visible:
-        if not _export(mount) or (outermost and _is_below(mount.path, outermost)):
+        if not _format_export_id(mount) or (outermost and _is_at_or_below(mount.path, outermost)):
             continue
         outermost = mount.path
         part = [
-            NetworkMount(nested.path, _export(nested))
+            NetworkMount(nested.path, _format_export_id(nested))
             for nested in visible
-            if _is_below(nested.path, outermost)
+            if _is_at_or_below(nested.path, outermost)
         ]
-        is_short = all(max(len(nested.path), len(nested.export)) <= _TEXT_MAX for nested in part)
+        is_short = all(
+            max(len(nested.path), len(nested.export)) <= _PATH_LENGTH_MAX for nested in part
+        )
         if is_short and len(reported) + len(part) <= MOUNTS_MAX:
             reported += part
     return tuple(reported)
@@ -95,14 +97,14 @@ def _parse_line(line: str) -> _Mount | None:
 
 def _unescape(text: str) -> str:
     """Return a text without the kernel's escapes of spaces and the like."""
-    return _ESCAPE.sub(lambda match: chr(int(match[1], 8)), text)
+    return _OCTAL_ESCAPE_PATTERN.sub(lambda match: chr(int(match[1], 8)), text)
 
 
 def _find_visible_mount(
-    path: str, mounts: Mapping[str, _Mount], below: Mapping[str, list[_Mount]]
+    path: str, mounts: Mapping[str, _Mount], children: Mapping[str, list[_Mount]]
 ) -> _Mount | None:
     """Return the mount that is visible at a path, by descending from the root."""
-    here = next(
+    current = next(
         (
             mount
             for mount in mounts.values()
@@ -110,24 +112,26 @@ def _find_visible_mount(
         ),
         None,
     )
-    while here is not None:
-        candidates = [child for child in below.get(here.number, ()) if _is_below(path, child.path)]
+    while current is not None:
+        candidates = [
+            child for child in children.get(current.number, ()) if _is_at_or_below(path, child.path)
+        ]
         if not candidates:
-            return here
-        here = min(candidates, key=lambda child: len(child.path))
+            return current
+        current = min(candidates, key=lambda child: len(child.path))
     return None
 
 
-def _export(mount: _Mount) -> str:
+def _format_export_id(mount: _Mount) -> str:
     """Return the identifier of a mount's shared data; empty if it is local."""
-    if mount.kind not in _KINDS:
+    if mount.kind not in _NETWORK_FS_TYPES:
         return ""
-    if mount.kind != "fuse.glusterfs" and _LOCAL_SERVER.match(mount.source):
+    if mount.kind != "fuse.glusterfs" and _LOCAL_SERVER_PATTERN.match(mount.source):
         return ""
     root = "" if mount.root == "/" else mount.root
     return f"{mount.kind} {mount.source.rstrip('/')}{root}"
 
 
-def _is_below(path: str, other: str) -> bool:
+def _is_at_or_below(path: str, other: str) -> bool:
     """Return whether a path is another one, or lies below it."""
     return path == other or path.startswith(f"{other.rstrip('/')}/")

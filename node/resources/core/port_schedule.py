@@ -24,18 +24,22 @@ class PortSchedule:
 
     def __init__(self) -> None:
         """Know no container yet."""
-        self._times: dict[str, tuple[float, float]] = {}  # first seen, next read
+        self._poll_times_by_container: dict[str, tuple[float, float]] = {}  # first seen, next read
 
     def take_due(self, container_ids: Collection[str], now_s: float) -> list[str]:
         """Return the containers to read now, and forget those that are not named."""
-        self._times = {name: self._times.get(name, (now_s, 0.0)) for name in container_ids}
-        due = [name for name, (_, next_s) in self._times.items() if next_s <= now_s]
-        due = sorted(due, key=lambda name: self._times[name][1])[:READS_MAX]
+        self._poll_times_by_container = {
+            name: self._poll_times_by_container.get(name, (now_s, 0.0)) for name in container_ids
+        }
+        due = [
+            name for name, (_, next_s) in self._poll_times_by_container.items() if next_s <= now_s
+        ]
+        due = sorted(due, key=lambda name: self._poll_times_by_container[name][1])[:READS_MAX]
         for name in due:
-            seen_s = self._times[name][0]
+            seen_s = self._poll_times_by_container[name][0]
             age_s = now_s - seen_s
             interval_s = (
                 min(age_s / 4, YOUNG_INTERVAL_MAX_S) if age_s < YOUNG_AGE_S else OLD_INTERVAL_S
             )
-            self._times[name] = (seen_s, now_s + interval_s)
+            self._poll_times_by_container[name] = (seen_s, now_s + interval_s)
         return due

@@ -38,16 +38,16 @@ _FIELD_COUNT: Final = len(UsageSample._fields)
 
 
 class RecentUsage:
-    """The last hour, in a ring for the machine and one for each slot that used something."""
+    """The last hour of usage, in one ring buffer for the host and one for each active slot."""
 
     def __init__(self) -> None:
         """Know nothing yet."""
         self._host_ring = _new_ring()
         self._slots: dict[SlotKey, array[int]] = {}
         self._steps = 0  # that have ended
-        self._begun_s: float | None = None
-        self._samples = 0  # since then
-        self._sums: dict[SlotKey | None, array[int]] = {}
+        self._bucket_started_at_s: float | None = None
+        self._bucket_sample_count = 0  # since then
+        self._bucket_sums: dict[SlotKey | None, array[int]] = {}
 
     def note(
         self, now_s: float, machine: UsageSample, slots: Mapping[SlotKey, UsageSample]
@@ -59,24 +59,24 @@ class RecentUsage:
             machine: CPU and memory of the whole machine.
             slots: What runs on it.
         """
-        if self._begun_s is None:
-            self._begun_s = now_s
-        while now_s - self._begun_s >= STEP_S:
-            self._end_step()
-            self._begun_s += STEP_S
-        self._samples += 1
-        host_sums = self._add(None, machine)
+        if self._bucket_started_at_s is None:
+            self._bucket_started_at_s = now_s
+        while now_s - self._bucket_started_at_s >= STEP_S:
+            self._close_bucket()
+            self._bucket_started_at_s += STEP_S
+        self._bucket_sample_count += 1
+        host_sums = self._add_to_bucket(None, machine)
         for key, used in slots.items():
-            self._add(key, used)
+            self._add_to_bucket(key, used)
             host_sums[2] += used[2]
             host_sums[3] += used[3]
             host_sums[4] += used[4]
 
-    def _add(self, key: SlotKey | None, used: UsageSample) -> array[int]:
+    def _add_to_bucket(self, key: SlotKey | None, used: UsageSample) -> array[int]:
         """Add to the sums of this minute, and return them; 500 slots take less than 1 ms."""
-        sums = self._sums.get(key)
+        sums = self._bucket_sums.get(key)
         if sums is None:
-            self._sums[key] = sums = array("q", used)
+            self._bucket_sums[key] = sums = array("q", used)
             return sums
         sums[0] += used[0]
         sums[1] += used[1]
@@ -85,38 +85,38 @@ class RecentUsage:
         sums[4] += used[4]
         return sums
 
-    def _end_step(self) -> None:
+    def _close_bucket(self) -> None:
         """Put the averages of the last minute into the rings; forget slots without any."""
         at = self._steps % STEPS_MAX * _FIELD_COUNT
         self._steps += 1
-        averages = self._averages()
+        averages = self._compute_bucket_averages()
         for key in averages.keys() - self._slots.keys() - {None}:
             assert key is not None
             self._slots[key] = _new_ring()
-        none = array("H", bytes(2 * _FIELD_COUNT))
+        zeros = array("H", bytes(2 * _FIELD_COUNT))
         for key, ring in ((None, self._host_ring), *self._slots.items()):
             used = averages.get(key)
             ring[at : at + _FIELD_COUNT] = (
-                none if used is None else array("H", map(_encode_float16, used))
+                zeros if used is None else array("H", map(_encode_float16, used))
             )
         idle = [key for key, ring in self._slots.items() if key not in averages]
-        spare = len(self._slots) - SLOTS_MAX
+        excess = len(self._slots) - SLOTS_MAX
         for number, key in enumerate(idle):
-            if number < spare or not any(self._slots[key]):
+            if number < excess or not any(self._slots[key]):
                 del self._slots[key]
-        self._samples, self._sums = 0, {}
+        self._bucket_sample_count, self._bucket_sums = 0, {}
 
-    def _averages(self) -> dict[SlotKey | None, UsageSample]:
-        samples = max(1, self._samples)
+    def _compute_bucket_averages(self) -> dict[SlotKey | None, UsageSample]:
+        samples = max(1, self._bucket_sample_count)
         return {
             key: UsageSample(*[number // samples for number in sums])
-            for key, sums in self._sums.items()
+            for key, sums in self._bucket_sums.items()
         }
 
     def history(self, query: UsageQuery) -> UsageHistory:
-        """Return the last hour, up to now, of the machine and of the slots that are asked for."""
-        now = self._averages()
-        asked = {
+        """Return the last hour of usage of the host and of the requested slots."""
+        now = self._compute_bucket_averages()
+        requested = {
             key
             for key in (*self._slots, *now)
             if key is not None
@@ -124,20 +124,20 @@ class RecentUsage:
             and query.service in ("", key.service)
         }
         slots = tuple(
-            SlotUsage(key, self._series(self._slots.get(key), now.get(key)))
-            for key in sorted(asked)
+            SlotUsage(key, self._build_series(self._slots.get(key), now.get(key)))
+            for key in sorted(requested)
         )
-        return UsageHistory(STEP_S, self._series(self._host_ring, now.get(None)), slots)
+        return UsageHistory(STEP_S, self._build_series(self._host_ring, now.get(None)), slots)
 
-    def _series(self, ring: array[int] | None, now: UsageSample | None) -> UsageSeries:
+    def _build_series(self, ring: array[int] | None, now: UsageSample | None) -> UsageSeries:
         """Return what a ring has, the oldest first, and the minute that has not ended."""
         count = min(self._steps, STEPS_MAX - 1)
         ring = ring or _new_ring()
         columns = []
         for number in range(_FIELD_COUNT):
-            places = range(self._steps - count, self._steps)
+            indexes = range(self._steps - count, self._steps)
             column = [
-                _decode_float16(ring[at % STEPS_MAX * _FIELD_COUNT + number]) for at in places
+                _decode_float16(ring[at % STEPS_MAX * _FIELD_COUNT + number]) for at in indexes
             ]
             columns.append((*column, now[number] if now else 0))
         return UsageSeries(*columns)

@@ -13,7 +13,7 @@ from typing import Final
 
 __all__ = ["architectures", "is_foreign"]
 
-_ARCHITECTURES: Final = {
+_ARCHITECTURE_BY_ELF_MACHINE: Final = {
     3: "386",
     21: "ppc64le",
     22: "s390x",
@@ -23,10 +23,12 @@ _ARCHITECTURES: Final = {
     243: "riscv64",
     258: "loong64",
 }
-_ALSO_NATIVE: Final = frozenset({("amd64", "386"), ("arm64", "arm")})  # on most of these processors
-_MAGIC: Final = re.compile(r"^magic ([0-9a-f]+)$", re.MULTILINE)
-_ELF: Final = b"\x7fELF"
-_BIG_ENDIAN: Final = 2
+_COMPATIBLE_ARCHITECTURES: Final = frozenset(
+    {("amd64", "386"), ("arm64", "arm")}
+)  # on most of these processors
+_BINFMT_MAGIC_PATTERN: Final = re.compile(r"^magic ([0-9a-f]+)$", re.MULTILINE)
+_ELF_MAGIC: Final = b"\x7fELF"
+_ELF_BIG_ENDIAN: Final = 2
 
 
 def is_foreign(image: str, node: str) -> bool:
@@ -40,7 +42,8 @@ def is_foreign(image: str, node: str) -> bool:
     if len(image_parts) < 2 or not all(image_parts) or "unknown" in image_parts:
         return False
     return image_parts != node_parts and not (
-        image_parts[0] == node_parts[0] and (node_parts[1], image_parts[1]) in _ALSO_NATIVE
+        image_parts[0] == node_parts[0]
+        and (node_parts[1], image_parts[1]) in _COMPATIBLE_ARCHITECTURES
     )
 
 
@@ -52,12 +55,12 @@ def architectures(handlers: Iterable[str]) -> frozenset[str]:
     """
     emulated = set()
     for text in handlers:
-        magic = _MAGIC.search(text)
+        magic = _BINFMT_MAGIC_PATTERN.search(text)
         if magic is None or not text.startswith("enabled") or len(magic[1]) % 2:
             continue
         pattern = bytes.fromhex(magic[1])
-        if len(pattern) >= 20 and pattern.startswith(_ELF):
-            is_big = pattern[5] == _BIG_ENDIAN
+        if len(pattern) >= 20 and pattern.startswith(_ELF_MAGIC):
+            is_big = pattern[5] == _ELF_BIG_ENDIAN
             machine = int.from_bytes(pattern[18:20], "big" if is_big else "little")
-            emulated.add(_ARCHITECTURES.get(machine, ""))
+            emulated.add(_ARCHITECTURE_BY_ELF_MACHINE.get(machine, ""))
     return frozenset(emulated - {""})

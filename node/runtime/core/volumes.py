@@ -19,7 +19,7 @@ _LABEL_PREFIX: Final = "dray."  # prefix of the labels that identify a volume's 
 
 def is_outdated(found: Volume, wanted: VolumeRequest) -> bool:
     """Return whether a volume is to be recreated: its options have changed, and it has no data."""
-    return _has_changed(found, wanted) and not keeps_data(found.driver, found.options)
+    return _have_options_changed(found, wanted) and not keeps_data(found.driver, found.options)
 
 
 def clash(found: Volume, wanted: VolumeRequest) -> Refused | None:
@@ -27,7 +27,7 @@ def clash(found: Volume, wanted: VolumeRequest) -> Refused | None:
     if found.driver != wanted.driver:
         text = f"volume {found.name} exists with driver {found.driver}, not {wanted.driver}"
         return Refused(Refusal.NAME_TAKEN, text)
-    if not _has_changed(found, wanted):
+    if not _have_options_changed(found, wanted):
         return None
     text = (
         f"volume {found.name} exists on this node, with data and other options: name "
@@ -36,19 +36,24 @@ def clash(found: Volume, wanted: VolumeRequest) -> Refused | None:
     return Refused(Refusal.NAME_TAKEN, text)
 
 
-def _has_changed(found: Volume, wanted: VolumeRequest) -> bool:
+def _have_options_changed(existing: Volume, request: VolumeRequest) -> bool:
     """Return whether a volume was created for the same Compose entry with other options.
 
     Volumes that users created themselves are left alone. Drivers that share volumes between engines
     do not report their options on every node.
     """
-    ours, asked = (
+    existing_labels, requested_labels = (
         {label for label in labels if label[0].startswith(_LABEL_PREFIX)}
-        for labels in (found.labels, wanted.labels)
+        for labels in (existing.labels, request.labels)
     )
-    has_known_options = found.driver == "local" or bool(found.options)
-    made_with, made_for = (
-        (found.driver, dict(found.options)),
-        (wanted.driver, dict(wanted.driver_opts)),
+    has_known_options = existing.driver == "local" or bool(existing.options)
+    existing_options, requested_options = (
+        (existing.driver, dict(existing.options)),
+        (request.driver, dict(request.driver_opts)),
     )
-    return bool(ours) and ours == asked and has_known_options and made_with != made_for
+    return (
+        bool(existing_labels)
+        and existing_labels == requested_labels
+        and has_known_options
+        and existing_options != requested_options
+    )

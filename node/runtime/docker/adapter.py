@@ -147,23 +147,23 @@ class DockerRuntime:
         """
         self._client = EngineClient(socket_path, answer_timeout_s=answer_timeout_s)
         self._slow = asyncio.Semaphore(slow_call_limit(os.cpu_count() or 1))
-        self._stuck = 0
+        self._stuck_start_count = 0
         self._slot_timeout_s = answer_timeout_s
-        self._cache = InspectCache()
-        self._cpus_seen = 0
-        self._loaded: dict[tuple[str, str], str] = {}
-        self._recreating = asyncio.Lock()  # a volume
-        self._unstarted: set[str] = set()  # created here and not started yet
-        self._hub = EventHub(self._open_events, asyncio.sleep, self._cache)
+        self._inspect_cache = InspectCache()
+        self._cached_cpu_count = 0
+        self._loaded_image_ids: dict[tuple[str, str], str] = {}
+        self._volume_recreate_lock = asyncio.Lock()  # a volume
+        self._unstarted_container_ids: set[str] = set()  # created here and not started yet
+        self._event_hub = EventHub(self._open_events, asyncio.sleep, self._inspect_cache)
         self._puller = Puller(self._client, silence_max_s=pull_silence_max_s, own_login=own_login)
-        self._own_login = own_login
+        self._read_node_login = own_login
 
     async def info(self) -> EngineInfo:
         """Return the engine's description of itself."""
         return engine_info(await self._client.call("GET", "/info"))
 
     async def ping(self) -> None:
-        """Return when the engine has answered."""
+        """Return once the engine has responded."""
         await self._client.call("GET", "/_ping")
 
     async def pull(
@@ -185,12 +185,12 @@ class DockerRuntime:
                 return Refused(Refusal.VOLUME_MISSING, f"volume {name} is not on this node")
         entrypoint: tuple[str, ...] = ()
         if needs_image_entrypoint(request.spec):
-            image_entrypoint = await self._image_entrypoint(request.spec.image.reference)
+            image_entrypoint = await self._read_image_entrypoint(request.spec.image.reference)
             if isinstance(image_entrypoint, Refused):
                 return image_entrypoint
             entrypoint = image_entrypoint
         api, limits = await self._client.api(), request.spec.limits
-        cpus = await self._cpus() if limits.cpu_millis is not None else 0
+        cpus = await self._get_cpu_count() if limits.cpu_millis is not None else 0
         prepared = create_body(request, api=api, image_entrypoint=entrypoint, cpus=cpus)
         if isinstance(prepared, Refused):
             return prepared
@@ -200,7 +200,7 @@ class DockerRuntime:
         }
         try:
             async with self._room():
-                answer = await self._client.call(
+                response = await self._client.call(
                     "POST",
                     "/containers/create",
                     query=query,
@@ -208,21 +208,21 @@ class DockerRuntime:
                     blames_request=True,
                 )
         except EngineRefusal as err:
-            return await self._check_platform(_refused(err), request.spec.image)
-        self._unstarted.add(answer["Id"])
-        if len(self._unstarted) > UNSTARTED_MAX:
-            self._unstarted.pop()
-        return Created(answer["Id"], dropped_settings(answer.get("Warnings") or (), limits))
+            return await self._refine_platform_refusal(_to_refused(err), request.spec.image)
+        self._unstarted_container_ids.add(response["Id"])
+        if len(self._unstarted_container_ids) > UNSTARTED_MAX:
+            self._unstarted_container_ids.pop()
+        return Created(response["Id"], dropped_settings(response.get("Warnings") or (), limits))
 
-    async def _cpus(self) -> int:
+    async def _get_cpu_count(self) -> int:
         """Return the engine's number of CPUs; it is read once for each connection to its events."""
-        if not self._cpus_seen:
-            self._cpus_seen = (await self.info()).cpus
-        return self._cpus_seen
+        if not self._cached_cpu_count:
+            self._cached_cpu_count = (await self.info()).cpus
+        return self._cached_cpu_count
 
     @contextlib.asynccontextmanager
     async def _room(self) -> AsyncIterator[None]:
-        """Hold one of the places for creates and starts.
+        """Hold one of the slots that limit concurrent creates and starts.
 
         A few that take very long, as with a volume whose server is gone, give their places up.
 
@@ -239,9 +239,9 @@ class DockerRuntime:
 
         def make_room() -> None:
             nonlocal is_stuck
-            if self._stuck < STUCK_MAX:
+            if self._stuck_start_count < STUCK_MAX:
                 is_stuck = True
-                self._stuck += 1
+                self._stuck_start_count += 1
                 self._slow.release()
 
         loop = asyncio.get_running_loop()
@@ -251,22 +251,22 @@ class DockerRuntime:
         finally:
             timer.cancel()
             if is_stuck:
-                self._stuck -= 1
+                self._stuck_start_count -= 1
             else:
                 self._slow.release()
 
-    async def _check_platform(self, refused: Refused, image: ImageOptions) -> Refused:
+    async def _refine_platform_refusal(self, refused: Refused, image: ImageOptions) -> Refused:
         """Correct the refusal of an image of another platform, which Docker 26 calls missing."""
         if refused.refusal is not Refusal.IMAGE_NOT_FOUND or not image.platform:
             return refused
         local_image = await find_image(self._client, image.reference)
         if local_image is None:
             return refused
-        have = f"{local_image.get('Os')}/{local_image.get('Architecture')}"
-        text = f"image {image.reference} on this node is for {have}, not for {image.platform}"
+        actual = f"{local_image.get('Os')}/{local_image.get('Architecture')}"
+        text = f"image {image.reference} on this node is for {actual}, not for {image.platform}"
         return Refused(Refusal.WRONG_PLATFORM, text)
 
-    async def _image_entrypoint(self, reference: str) -> tuple[str, ...] | Refused:
+    async def _read_image_entrypoint(self, reference: str) -> tuple[str, ...] | Refused:
         image = await find_image(self._client, reference)
         if image is None:
             return Refused(Refusal.IMAGE_NOT_FOUND, f"No such image: {reference}")
@@ -274,37 +274,37 @@ class DockerRuntime:
 
     async def start(self, container_id: str) -> Started | Refused:
         """Start a created container; does nothing if it has run."""
-        if container_id not in self._unstarted:
+        if container_id not in self._unstarted_container_ids:
             container = await self.inspect(container_id)
             if container is not None and container.state is not ContainerState.CREATED:
                 return Started(container_id)
         try:
             async with self._room():
-                self._unstarted.discard(container_id)
+                self._unstarted_container_ids.discard(container_id)
                 await self._client.call(
                     "POST", f"/containers/{container_id}/start", blames_request=True
                 )
         except EngineRefusal as err:
-            return _refused(err, container_id)
+            return _to_refused(err, container_id)
         return Started(container_id)
 
     async def stop(self, container_id: str, *, signal: str, grace_s: float) -> None:
         """Send the signal, wait for the grace period, then kill."""
-        async with self._hub.listen(container_id) as listener:
+        async with self._event_hub.listen(container_id) as listener:
             details = await self._inspect_raw(container_id)
             if details is None:
                 return
             container = _parse_container(details)
             if container.state in (ContainerState.CREATED, ContainerState.EXITED):
                 return
-            first = signal or str(details["Config"].get("StopSignal") or "SIGTERM")
-            if not await self._kill(container_id, first):
+            stop_signal = signal or str(details["Config"].get("StopSignal") or "SIGTERM")
+            if not await self._send_signal(container_id, stop_signal):
                 return
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(grace_s):
                     await self._wait_for_exit(container_id, listener)
                     return
-            if not await self._kill(container_id, "SIGKILL"):
+            if not await self._send_signal(container_id, "SIGKILL"):
                 return
             try:
                 async with asyncio.timeout(KILL_TIMEOUT_S):
@@ -313,7 +313,7 @@ class DockerRuntime:
                 text = f"{container.name} is still running {KILL_TIMEOUT_S:g} s after SIGKILL"
                 raise DeadlineExceeded(text) from err
 
-    async def _kill(self, container_id: str, signal: str) -> bool:
+    async def _send_signal(self, container_id: str, signal: str) -> bool:
         """Send a signal; return whether the container ran."""
         try:
             path = f"/containers/{container_id}/kill"
@@ -326,7 +326,7 @@ class DockerRuntime:
 
     async def remove(self, container_id: str) -> None:
         """Remove a container, killing it if it runs, and its anonymous volumes unless labelled."""
-        is_kept = await self._has_kept_volumes(container_id)
+        is_kept = await self._has_retained_volumes(container_id)
         try:
             options = {"v": "0" if is_kept else "1", "force": "1"}
             await self._client.call("DELETE", f"/containers/{container_id}", query=options)
@@ -337,7 +337,7 @@ class DockerRuntime:
                 raise FailedPrecondition(one_line(err.message)) from err
             await self._wait_for_removal(container_id)
 
-    async def _has_kept_volumes(self, container_id: str) -> bool:
+    async def _has_retained_volumes(self, container_id: str) -> bool:
         """Return whether an anonymous volume of a container is labelled, or might be."""
         try:
             container = await self.inspect(container_id, seen_within_s=CACHED_FOR_S)
@@ -349,12 +349,12 @@ class DockerRuntime:
 
     async def _wait_for_removal(self, container_id: str) -> None:
         """Wait until a container that another client is removing is gone."""
-        pause_s = REMOVAL_POLL_S
+        delay_s = REMOVAL_POLL_S
         try:
             async with asyncio.timeout(KILL_TIMEOUT_S):
                 while await self._inspect_raw(container_id) is not None:
-                    await asyncio.sleep(pause_s)
-                    pause_s = min(2 * pause_s, 1.0)
+                    await asyncio.sleep(delay_s)
+                    delay_s = min(2 * delay_s, 1.0)
         except TimeoutError as err:
             text = f"container {container_id} has been in removal for {KILL_TIMEOUT_S:g} s"
             raise DeadlineExceeded(text) from err
@@ -363,7 +363,10 @@ class DockerRuntime:
         self, container_id: str, process_ended: Callable[[], None] = lambda: None
     ) -> Container | None:
         """Wait for a container's end and return it; None: it does not exist any more."""
-        async with self._hub.listen(container_id) as listener, contextlib.AsyncExitStack() as held:
+        async with (
+            self._event_hub.listen(container_id) as listener,
+            contextlib.AsyncExitStack() as held,
+        ):
 
             async def noticing(pid: int) -> None:
                 await held.enter_async_context(on_process_exit(pid, container_id, process_ended))
@@ -403,23 +406,23 @@ class DockerRuntime:
 
     async def was_oom(self, container_id: str) -> bool:
         """Return whether the kernel has killed a process of an ended container for memory."""
-        return await self._hub.was_oom(container_id)
+        return await self._event_hub.was_oom(container_id)
 
     # ---- state ---------------------------------------------------------------------------------
 
     async def inspect(self, container_id: str, *, seen_within_s: float = 0.0) -> Container | None:
         """Return the container with this id or name; None: there is none."""
-        at_s, asked = asyncio.get_running_loop().time(), self._cache.asked()
+        at_s, sequence = asyncio.get_running_loop().time(), self._inspect_cache.asked()
         if seen_within_s:
-            seen = self._cache.recent(container_id, at_s - seen_within_s)
-            if seen is not None:
-                return seen
+            cached = self._inspect_cache.recent(container_id, at_s - seen_within_s)
+            if cached is not None:
+                return cached
         details = await self._inspect_raw(container_id)
         if details is None:
             return None
         container = _parse_container(details)
-        if self._hub.is_live:
-            self._cache.answered(asked, at_s, container)
+        if self._event_hub.is_live:
+            self._inspect_cache.answered(sequence, at_s, container)
         return container
 
     async def _inspect_raw(self, container_id: str) -> Answer | None:
@@ -441,12 +444,12 @@ class DockerRuntime:
         """Return all containers of the cluster but some, sorted by name."""
         ids = [entry["Id"] for entry in await self._list_containers(cluster_id, all="1")]
         inspected = await _gather_all(
-            [self._inspect_tolerant(item) for item in ids if item not in but]
+            [self._inspect_allowing_parse_error(item) for item in ids if item not in but]
         )
-        ours = [container for container in inspected if container is not None]
-        return tuple(sorted(ours, key=lambda container: container.name))
+        containers = [container for container in inspected if container is not None]
+        return tuple(sorted(containers, key=lambda container: container.name))
 
-    async def _inspect_tolerant(self, container_id: str) -> Container | None:
+    async def _inspect_allowing_parse_error(self, container_id: str) -> Container | None:
         """Return a container, with `parse_error` if its description cannot be read."""
         try:
             return await self.inspect(container_id)
@@ -488,7 +491,7 @@ class DockerRuntime:
     @contextlib.asynccontextmanager
     async def events(self) -> AsyncIterator[AsyncIterator[RuntimeEvent]]:
         """Follow the events of containers from now on."""
-        async with self._hub.listen() as listener:
+        async with self._event_hub.listen() as listener:
             yield aiter(listener)
 
     @contextlib.asynccontextmanager
@@ -497,7 +500,7 @@ class DockerRuntime:
         # The engine answers shortly before it records events from the new stream's start, so those
         # since its own time now are requested.
         info = await self._client.call("GET", "/info")
-        self._cpus_seen = engine_info(info).cpus
+        self._cached_cpu_count = engine_info(info).cpus
         since_ns = unix_ns_from_text(info["SystemTime"]) or 0
         filters = {
             "type": ["container"],
@@ -553,7 +556,7 @@ class DockerRuntime:
     ) -> str | Refused:
         """Return the digest that a registry has for a reference; of its index, if it has one."""
         request = partial(resolve_image, self._client, reference)
-        return await with_own_login(request, reference, credentials, self._own_login)
+        return await with_own_login(request, reference, credentials, self._read_node_login)
 
     def save_image(self, image_id: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """Read an image as an archive without tags; raises `NotFound` if it is missing."""
@@ -565,7 +568,7 @@ class DockerRuntime:
 
     async def load_image(self, reference: str, image_id: str, chunks: AsyncIterator[bytes]) -> None:
         """Load an image from an archive, unless the engine has it."""
-        await load_image(self._client, reference, image_id, chunks, self._loaded)
+        await load_image(self._client, reference, image_id, chunks, self._loaded_image_ids)
 
     # ---- storage ---------------------------------------------------------------------------------
 
@@ -579,8 +582,8 @@ class DockerRuntime:
 
     async def remove_build_cache(self) -> int:
         """Prune the build cache, and return the number of bytes freed."""
-        done = await self._client.call("POST", "/build/prune", query={"all": "1"})
-        return int((done or {}).get("SpaceReclaimed") or 0)
+        response = await self._client.call("POST", "/build/prune", query={"all": "1"})
+        return int((response or {}).get("SpaceReclaimed") or 0)
 
     def open_volume(self, name: str) -> AbstractAsyncContextManager[str]:
         """Give the id of a container that has a volume at `VOLUME_PATH`, for archives."""
@@ -590,22 +593,24 @@ class DockerRuntime:
 
     async def ensure_volume(self, request: VolumeRequest) -> Refused | None:
         """Create a volume if it does not exist, or has no data and was made with other options."""
-        volume: Volume | Refused | None = await self._volume(request.name)
+        volume: Volume | Refused | None = await self._find_volume(request.name)
         if isinstance(volume, Volume) and is_outdated(volume, request):
-            async with self._recreating:  # two tasks would remove what the other one has made
+            async with (
+                self._volume_recreate_lock
+            ):  # two tasks would remove what the other one has made
                 volume = await self._remove_if_outdated(request)
-                volume = volume or await self._make_volume(request)
-        volume = volume or await self._make_volume(request)
+                volume = volume or await self._create_volume(request)
+        volume = volume or await self._create_volume(request)
         return volume if isinstance(volume, Refused) else clash(volume, request)
 
     async def _remove_if_outdated(self, request: VolumeRequest) -> Volume | Refused | None:
         """Return a volume unless it is outdated; then remove it."""
-        volume = await self._volume(request.name)
+        volume = await self._find_volume(request.name)
         if volume is not None and is_outdated(volume, request):
             return await self.remove_volume(request.name)
         return volume
 
-    async def _make_volume(self, request: VolumeRequest) -> Volume | Refused:
+    async def _create_volume(self, request: VolumeRequest) -> Volume | Refused:
         body: Fields = {
             "Name": request.name,
             "Driver": request.driver,
@@ -617,15 +622,15 @@ class DockerRuntime:
                 "POST", "/volumes/create", body=body, blames_request=True
             )
         except EngineRefusal as err:
-            return _refused(err)
+            return _to_refused(err)
         return volume_from_list(created)
 
     async def label_volume(self, name: str, labels: StringMap) -> None:
         """Add labels to an existing volume, in place of those that were added before."""
         request = VolumeRequest(companion_name(name), labels=labels)
         result = await self._delete(f"/volumes/{quote_path_segment(request.name)}")
-        if isinstance(made := result or await self._make_volume(request), Refused):
-            raise Unavailable(f"cannot label volume {name}: {made.message}")
+        if isinstance(created := result or await self._create_volume(request), Refused):
+            raise Unavailable(f"cannot label volume {name}: {created.message}")
 
     async def volume_directory(self, name: str) -> str:
         """Return the directory in which the engine stores a volume's files; empty: it has none."""
@@ -633,7 +638,7 @@ class DockerRuntime:
 
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""
-        return await self._volume(name) is not None
+        return await self._find_volume(name) is not None
 
     async def volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
         """Return the volumes with this label and value, sorted by name."""
@@ -664,13 +669,13 @@ class DockerRuntime:
             return Refused(Refusal.OTHER, one_line(err.message), retryable=err.status == 409)
         return None
 
-    async def _volume(self, name: str) -> Volume | None:
+    async def _find_volume(self, name: str) -> Volume | None:
         details = await self._get_or_none(f"/volumes/{quote_path_segment(name)}")
         return None if details is None else volume_from_list(details)
 
     async def close(self) -> None:
         """End all streams and connections; containers keep running. It may be repeated."""
-        await self._hub.close()
+        await self._event_hub.close()
         await self._puller.close()
         self._client.close()
 
@@ -689,7 +694,7 @@ def _parse_container(details: Answer) -> Container:
         raise PeerMisbehaved(text, retryable=True) from err  # the container itself may be fine
 
 
-def _refused(err: EngineRefusal, container_id: str = "") -> Refused:
+def _to_refused(err: EngineRefusal, container_id: str = "") -> Refused:
     return refused(err.status, err.message, container_id=container_id)
 
 

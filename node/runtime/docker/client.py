@@ -41,7 +41,7 @@ CALLS_MAX: Final = 16  # at a time; twice what keeps a small machine's engine bu
 API_NEWEST: Final[ApiVersion] = (1, 48)  # the newest one whose answers this code was written for
 ANSWER_BYTES_MAX: Final = 64 * 1024 * 1024  # a list of 500 containers has about 2 MB
 
-_OTHER_VERSION: Final = re.compile(r"client version \S+ is too (old|new)")
+_VERSION_MISMATCH_PATTERN: Final = re.compile(r"client version \S+ is too (old|new)")
 
 
 class EngineRefusal(DrayError):
@@ -70,9 +70,9 @@ class EngineClient:
             answer_timeout_s: Limit for the answer to a call, and for the start of a stream.
         """
         self._socket = EngineSocket(path, answer_timeout_s)
-        self._answer_timeout_s = answer_timeout_s
+        self._response_timeout_s = answer_timeout_s
         self._room = asyncio.Semaphore(CALLS_MAX)
-        self._api: ApiVersion | None = None
+        self._api_version: ApiVersion | None = None
         self._is_closed = False
 
     async def call(
@@ -103,7 +103,7 @@ class EngineClient:
         try:
             return await self._call(method, _target(api, path, query), body, blames_request)
         except EngineRefusal as error:
-            if _OTHER_VERSION.search(error.message) is None:
+            if _VERSION_MISMATCH_PATTERN.search(error.message) is None:
                 raise
         # The engine was replaced by another version, and has not carried out the request.
         api = await self.renew()
@@ -112,11 +112,11 @@ class EngineClient:
     async def _call(
         self, method: str, target: str, body: Fields | None = None, blames_request: bool = False
     ) -> Any:
-        async with self._call_slot():
+        async with self._acquire_call_slot():
             try:
                 async with (
                     self._socket.stream(method, target, body=body) as response,
-                    asyncio.timeout(self._answer_timeout_s),
+                    asyncio.timeout(self._response_timeout_s),
                 ):
                     if response.status >= 400:
                         raise _make_status_error(
@@ -139,11 +139,11 @@ class EngineClient:
             raise PeerMisbehaved("the Docker Engine sent an answer that is not JSON") from error
 
     @contextlib.asynccontextmanager
-    async def _call_slot(self) -> AsyncIterator[None]:
+    async def _acquire_call_slot(self) -> AsyncIterator[None]:
         """Hold one of the slots that limit concurrent calls."""
         self._check_open()
         try:
-            async with asyncio.timeout(self._answer_timeout_s):
+            async with asyncio.timeout(self._response_timeout_s):
                 await self._room.acquire()
         except TimeoutError as error:
             raise DeadlineExceeded("the Docker Engine is busy with other calls") from error
@@ -188,7 +188,7 @@ class EngineClient:
 
     async def api(self) -> ApiVersion:
         """Return the API version that is used."""
-        return self._api or await self.renew()
+        return self._api_version or await self.renew()
 
     async def renew(self) -> ApiVersion:
         """Negotiate the API version again: the engine may have been replaced by another version.
@@ -197,7 +197,7 @@ class EngineClient:
             FailedPrecondition: There is no version that both sides know.
         """
         version = select_api_version(await self.version())
-        self._api = version
+        self._api_version = version
         return version
 
     async def version(self) -> Answer:

@@ -49,10 +49,10 @@ class EventHub:
         self.is_live = False
         """Whether the stream of events is open."""
         self._listeners: set[Listener] = set()
-        self._starting = asyncio.Lock()
-        self._pump: asyncio.Task[None] | None = None
+        self._start_lock = asyncio.Lock()
+        self._reader_task: asyncio.Task[None] | None = None
         self._first_connection = contextlib.AsyncExitStack()
-        self._ooms: dict[str, None] = {}  # containers, the latest last
+        self._oom_killed_ids: dict[str, None] = {}  # containers, the latest last
 
     @contextlib.asynccontextmanager
     async def listen(self, container_id: str = "") -> AsyncIterator[Listener]:
@@ -65,8 +65,8 @@ class EventHub:
         listener = Listener(container_id)
         self._listeners.add(listener)
         try:
-            async with self._starting:
-                if self._pump is None:
+            async with self._start_lock:
+                if self._reader_task is None:
                     await self._start()
             yield listener
         finally:
@@ -81,11 +81,14 @@ class EventHub:
         container's record never mentions the kill; only the event does, shortly after.
         """
         loop = asyncio.get_running_loop()
-        ends_at_s = loop.time() + OOM_EVENT_WAIT_S
+        deadline_at_s = loop.time() + OOM_EVENT_WAIT_S
         async with self.listen(container_id) as listener:
-            while container_id not in self._ooms and (left_s := ends_at_s - loop.time()) > 0:
-                await next_within(listener, left_s)
-        return container_id in self._ooms
+            while (
+                container_id not in self._oom_killed_ids
+                and (remaining_s := deadline_at_s - loop.time()) > 0
+            ):
+                await next_within(listener, remaining_s)
+        return container_id in self._oom_killed_ids
 
     async def close(self) -> None:
         """End every listener and the stream."""
@@ -97,11 +100,13 @@ class EventHub:
         """Open the stream and read it in a task."""
         self._first_connection = contextlib.AsyncExitStack()
         stream = await self._first_connection.enter_async_context(self._connect())
-        self._pump = asyncio.create_task(self._run(stream), name="docker-events")
-        self._pump.add_done_callback(self._propagate_failure)
+        self._reader_task = asyncio.create_task(
+            self._read_with_reconnect(stream), name="docker-events"
+        )
+        self._reader_task.add_done_callback(self._propagate_failure)
 
     async def _stop(self) -> None:
-        pump, self._pump = self._pump, None
+        pump, self._reader_task = self._reader_task, None
         first, self._first_connection = self._first_connection, contextlib.AsyncExitStack()
         if pump is not None:
             pump.cancel()
@@ -115,22 +120,22 @@ class EventHub:
             for listener in self._listeners:
                 listener.end(error)
 
-    async def _run(self, stream: EngineStream) -> None:
+    async def _read_with_reconnect(self, stream: EngineStream) -> None:
         with contextlib.suppress(*STREAM_LOST):
-            await self._read(stream)
-        pause_s = BACKOFF_MIN_S
+            await self._read_events(stream)
+        delay_s = BACKOFF_MIN_S
         while True:
             try:
                 async with self._connect() as stream:
-                    pause_s = BACKOFF_MIN_S
+                    delay_s = BACKOFF_MIN_S
                     self._dispatch(RECONNECTED)
-                    await self._read(stream)
+                    await self._read_events(stream)
             except STREAM_LOST:
                 pass
-            await self._sleep(pause_s)
-            pause_s = min(2 * pause_s, BACKOFF_MAX_S)
+            await self._sleep(delay_s)
+            delay_s = min(2 * delay_s, BACKOFF_MAX_S)
 
-    async def _read(self, stream: EngineStream) -> None:
+    async def _read_events(self, stream: EngineStream) -> None:
         self._cache.deaf()
         self.is_live = True
         try:
@@ -144,18 +149,18 @@ class EventHub:
                 event = event_from_json(message)
                 if event is not None:
                     if event.kind is RuntimeEventKind.OOM:
-                        self._note_oom(event.container_id)
+                        self._record_oom_kill(event.container_id)
                     self._cache.happened(event)
                     self._dispatch(event)
         finally:
             self.is_live = False
             self._cache.deaf()
 
-    def _note_oom(self, container_id: str) -> None:
-        self._ooms.pop(container_id, None)
-        self._ooms[container_id] = None
-        if len(self._ooms) > OOMS_KEPT_MAX:
-            del self._ooms[next(iter(self._ooms))]
+    def _record_oom_kill(self, container_id: str) -> None:
+        self._oom_killed_ids.pop(container_id, None)
+        self._oom_killed_ids[container_id] = None
+        if len(self._oom_killed_ids) > OOMS_KEPT_MAX:
+            del self._oom_killed_ids[next(iter(self._oom_killed_ids))]
 
     def _dispatch(self, event: RuntimeEvent) -> None:
         for listener in self._listeners:
@@ -163,7 +168,7 @@ class EventHub:
 
 
 async def next_within(listener: Listener, timeout_s: float) -> RuntimeEvent | None:
-    """Wait for an event and return it; None: the time is over."""
+    """Wait for an event and return it; None after the timeout."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             event = await listener.next()

@@ -28,8 +28,8 @@ PIECE_BYTES_MAX: Final = 64 * 1024
 REFUSAL_BYTES_MAX: Final = 64 * 1024
 LINE_BYTES_MAX: Final = 1024 * 1024  # an event carries all labels of its container
 
-_WITHOUT_BODY: Final = (204, 304)
-_BROKEN: Final = (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError)
+_STATUSES_WITHOUT_BODY: Final = (204, 304)
+_CONNECTION_ERRORS: Final = (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError)
 
 
 class EngineStream:
@@ -53,8 +53,10 @@ class EngineStream:
         self._writer = writer
         self._buffer = bytearray()
         self._is_chunked = headers.get("transfer-encoding", "").lower() == "chunked"
-        length = "0" if status in _WITHOUT_BODY else headers.get("content-length")
-        self._left: int | None = 0 if self._is_chunked else None if length is None else int(length)
+        length = "0" if status in _STATUSES_WITHOUT_BODY else headers.get("content-length")
+        self._remaining_bytes: int | None = (
+            0 if self._is_chunked else None if length is None else int(length)
+        )
         self._is_at_end = False
 
     async def read(self, bytes_max: int = PIECE_BYTES_MAX) -> bytes:
@@ -68,9 +70,9 @@ class EngineStream:
             if len(data) <= bytes_max:
                 return data
             self._buffer += data
-        return self._take(bytes_max)
+        return self._pop_buffered(bytes_max)
 
-    def _take(self, size: int) -> bytes:
+    def _pop_buffered(self, size: int) -> bytes:
         data = bytes(self._buffer[:size])
         del self._buffer[: len(data)]
         return data
@@ -78,30 +80,34 @@ class EngineStream:
     async def _receive_or_raise(self) -> bytes:
         try:
             return await self._receive()
-        except _BROKEN as err:
+        except _CONNECTION_ERRORS as err:
             raise Unavailable("the connection to the Docker Engine broke") from err
 
     async def _receive(self) -> bytes:
         if self._is_at_end:
             return b""
-        if self._is_chunked and self._left == 0:
+        if self._is_chunked and self._remaining_bytes == 0:
             size = await self._reader.readline()
-            self._left = _chunk_size(size)
-            if self._left == 0:
+            self._remaining_bytes = _parse_chunk_size(size)
+            if self._remaining_bytes == 0:
                 self._is_at_end = True
                 return b""
-        if self._left == 0:
+        if self._remaining_bytes == 0:
             self._is_at_end = True
             return b""
-        wanted = PIECE_BYTES_MAX if self._left is None else min(self._left, PIECE_BYTES_MAX)
+        wanted = (
+            PIECE_BYTES_MAX
+            if self._remaining_bytes is None
+            else min(self._remaining_bytes, PIECE_BYTES_MAX)
+        )
         data = await self._reader.read(wanted)
-        if self._left is None:
+        if self._remaining_bytes is None:
             self._is_at_end = not data
             return data
         if not data:
-            raise asyncio.IncompleteReadError(b"", self._left)
-        self._left -= len(data)
-        if self._is_chunked and self._left == 0:
+            raise asyncio.IncompleteReadError(b"", self._remaining_bytes)
+        self._remaining_bytes -= len(data)
+        if self._is_chunked and self._remaining_bytes == 0:
             await self._reader.readexactly(2)
         return data
 
@@ -109,7 +115,7 @@ class EngineStream:
         """Return `size` bytes, or fewer when the stream ends before."""
         while len(self._buffer) < size and (piece := await self._receive_or_raise()):
             self._buffer += piece
-        return self._take(size)
+        return self._pop_buffered(size)
 
     async def line(self, bytes_max: int = LINE_BYTES_MAX) -> bytes:
         r"""Return the next line with its "\n"; the last one may lack it; nothing at the end.
@@ -124,9 +130,9 @@ class EngineStream:
                 raise PeerMisbehaved(f"the Docker Engine sent a line of over {bytes_max} bytes")
             piece = await self._receive_or_raise()
             if not piece:
-                return self._take(searched)
+                return self._pop_buffered(searched)
             self._buffer += piece
-        return self._take(end + 1)
+        return self._pop_buffered(end + 1)
 
     async def line_upto(self, size: int) -> bytes:
         r"""Return up to `size` bytes, fewer when they end with "\n" or the stream ends."""
@@ -137,7 +143,7 @@ class EngineStream:
             if not piece:
                 break
             self._buffer += piece
-        return self._take(size if end < 0 else end + 1)
+        return self._pop_buffered(size if end < 0 else end + 1)
 
     async def peek(self, size: int) -> bytes:
         """Return the next `size` bytes, fewer at the end, and leave them to be read."""
@@ -183,7 +189,7 @@ class EngineStream:
                 self._writer.write_eof()
 
 
-def _chunk_size(line: bytes) -> int:
+def _parse_chunk_size(line: bytes) -> int:
     if not line.endswith(b"\n"):
         raise asyncio.IncompleteReadError(line, None)
     try:
@@ -203,7 +209,7 @@ class EngineSocket:
 
     path: Path
     answer_timeout_s: float
-    _open: set[asyncio.StreamWriter] = field(default_factory=set)
+    _open_writers: set[asyncio.StreamWriter] = field(default_factory=set)
 
     @contextlib.asynccontextmanager
     async def stream(
@@ -234,21 +240,21 @@ class EngineSocket:
         data = b"" if body is None else json.dumps(body).encode()
         fields = {} if body is None else {"Content-Type": "application/json"}
         length = None if upload else len(data)
-        head = _request_head(method, target, {**fields, **(headers or {})}, length)
+        head = _build_request_head(method, target, {**fields, **(headers or {})}, length)
         timeout_s = self.answer_timeout_s if answer_timeout_s is None else answer_timeout_s
         reader, writer = await self._connect()
-        self._open.add(writer)
+        self._open_writers.add(writer)
         try:
-            yield await _exchange(reader, writer, head + data, upload, timeout_s)
+            yield await _send_request(reader, writer, head + data, upload, timeout_s)
         finally:
-            self._open.discard(writer)
+            self._open_writers.discard(writer)
             writer.transport.abort()
             with contextlib.suppress(OSError):
                 await writer.wait_closed()
 
     def abort_all(self) -> None:
         """End all connections."""
-        for writer in tuple(self._open):
+        for writer in tuple(self._open_writers):
             writer.transport.abort()
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -263,13 +269,13 @@ class EngineSocket:
             connected.close()
             raise Unavailable(f"no Docker Engine answers on {self.path}: {err.strerror}") from err
         loop = asyncio.get_running_loop()
-        reader = _Reader(limit=PIECE_BYTES_MAX, loop=loop)
+        reader = _ResetTolerantReader(limit=PIECE_BYTES_MAX, loop=loop)
         protocol = asyncio.StreamReaderProtocol(reader, loop=loop)
         transport, _ = await loop.create_unix_connection(lambda: protocol, sock=connected)
         return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
 
-class _Reader(asyncio.StreamReader):
+class _ResetTolerantReader(asyncio.StreamReader):
     """A reader that still returns what the engine has sent before a write failed."""
 
     def set_exception(self, exc: Exception) -> None:
@@ -280,7 +286,7 @@ class _Reader(asyncio.StreamReader):
             super().set_exception(exc)
 
 
-async def _exchange(
+async def _send_request(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     head: bytes,
@@ -301,11 +307,11 @@ async def _exchange(
             )
     except TimeoutError as err:
         raise DeadlineExceeded("the Docker Engine does not answer") from err
-    except _BROKEN as err:
+    except _CONNECTION_ERRORS as err:
         raise Unavailable("the Docker Engine closed the connection before it answered") from err
 
 
-def _request_head(
+def _build_request_head(
     method: str, target: str, headers: Mapping[str, str], length: int | None
 ) -> bytes:
     sized = {"Transfer-Encoding": "chunked"} if length is None else {"Content-Length": str(length)}
@@ -332,26 +338,26 @@ async def _upload_and_read_response(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     upload: AsyncIterator[bytes],
-    sent: Callable[[], None],
+    on_sent: Callable[[], None],
 ) -> EngineStream:
     """Send the upload and read the response, which comes early if the engine refuses."""
-    sending = asyncio.create_task(_send(writer, upload))
-    answering = asyncio.create_task(_read_response(reader, writer))
+    sending = asyncio.create_task(_send_chunked_body(writer, upload))
+    receiving = asyncio.create_task(_read_response(reader, writer))
     try:
-        await asyncio.wait({sending, answering}, return_when=asyncio.FIRST_COMPLETED)
-        if not answering.done():
+        await asyncio.wait({sending, receiving}, return_when=asyncio.FIRST_COMPLETED)
+        if not receiving.done():
             # A broken pipe means that the engine has answered and hung up.
             with contextlib.suppress(OSError):
                 sending.result()
-            sent()
-        return await answering
+            on_sent()
+        return await receiving
     finally:
-        for task in (sending, answering):
+        for task in (sending, receiving):
             task.cancel()
-        await asyncio.gather(sending, answering, return_exceptions=True)
+        await asyncio.gather(sending, receiving, return_exceptions=True)
 
 
-async def _send(writer: asyncio.StreamWriter, upload: AsyncIterator[bytes]) -> None:
+async def _send_chunked_body(writer: asyncio.StreamWriter, upload: AsyncIterator[bytes]) -> None:
     """Send an upload in chunks."""
     async for piece in upload:
         if piece:

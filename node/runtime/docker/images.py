@@ -23,7 +23,7 @@ __all__ = ["import_image", "inspect_image", "open_image", "resolve_image"]
 RESOLVE_TIMEOUT_S: Final = 15.0
 PACK_TIMEOUT_S: Final = 300.0  # the engine packs a whole image before it responds
 _DESCRIPTOR_BYTES_MAX: Final = 1_048_576
-_LOADED_ID: Final = "Loaded image ID: "
+_LOADED_ID_PREFIX: Final = "Loaded image ID: "
 
 
 async def inspect_image(client: EngineClient, lookup: ImageLookup) -> ImageInfo:
@@ -92,7 +92,9 @@ async def import_image(client: EngineClient, reference: str, chunks: AsyncIterat
         answer_timeout_s=UNPACK_TIMEOUT_S,
     ) as stream:
         problem, lines = await load_outcome(stream)
-    ids = [line.removeprefix(_LOADED_ID) for line in lines if line.startswith(_LOADED_ID)]
+    ids = [
+        line.removeprefix(_LOADED_ID_PREFIX) for line in lines if line.startswith(_LOADED_ID_PREFIX)
+    ]
     if problem or len(ids) != 1:
         raise InvalidRequest(problem or f"the archive has {len(ids)} images without a tag, not 1")
     name, tag = name_and_tag(reference)

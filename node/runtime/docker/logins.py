@@ -22,8 +22,8 @@ OwnLogin: TypeAlias = Callable[[str], bytes]
 """Returns the node's entry of Docker's `auths` for a registry, or nothing; blocks."""
 
 # Docker Hub reports a private image as missing, and limits the rate of anonymous pulls.
-_LOGIN_MAY_HELP: Final = (Refusal.IMAGE_DENIED, Refusal.IMAGE_NOT_FOUND)
-_RATE_LIMIT: Final = re.compile(r"too ?many ?requests|rate limit", re.IGNORECASE)
+_AUTH_RELATED_REFUSALS: Final = (Refusal.IMAGE_DENIED, Refusal.IMAGE_NOT_FOUND)
+_RATE_LIMIT_PATTERN: Final = re.compile(r"too ?many ?requests|rate limit", re.IGNORECASE)
 
 
 def read_own_login(registry: str) -> bytes:
@@ -49,7 +49,9 @@ async def with_own_login(
     result = await request(credentials)
     if not isinstance(result, Refused) or own_login is None:
         return result
-    if result.refusal not in _LOGIN_MAY_HELP and not _RATE_LIMIT.search(result.message):
+    if result.refusal not in _AUTH_RELATED_REFUSALS and not _RATE_LIMIT_PATTERN.search(
+        result.message
+    ):
         return result
     registry = registry_of(reference)
     try:

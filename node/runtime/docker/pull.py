@@ -43,9 +43,9 @@ __all__ = [
 PULLS_MAX: Final = 4  # at a time; the engine itself fetches three layers at a time
 STALL_TIMEOUT_S: Final = 120.0  # after which a registry is considered hanging
 
-_NANOSECONDS: Final = 1_000_000_000
-_HUB_ADDRESS: Final = "https://index.docker.io/v1/"  # the engine's name for Docker Hub
-_UNSIZED: Final = frozenset({"Pulling fs layer", "Waiting"})  # no size yet
+_NS_PER_S: Final = 1_000_000_000
+_DOCKER_HUB_ADDRESS: Final = "https://index.docker.io/v1/"  # the engine's name for Docker Hub
+_STATUSES_WITHOUT_SIZE: Final = frozenset({"Pulling fs layer", "Waiting"})  # no size yet
 
 Progress: TypeAlias = Callable[[PullProgress], None]
 
@@ -66,8 +66,8 @@ class LayerProgress:
 
     def __init__(self) -> None:
         self._bytes: dict[str, tuple[int, int]] = {}
-        self._done: set[str] = set()
-        self._unsized: set[str] = set()
+        self._completed_layers: set[str] = set()
+        self._unsized_layers: set[str] = set()
 
     def take(self, said: Answer) -> PullProgress | None:
         """Process one progress message; return the totals if it is about a layer."""
@@ -82,11 +82,11 @@ class LayerProgress:
         elif status in ("Download complete", "Verifying Checksum", "Pull complete"):
             done = total
         if status in ("Pull complete", "Already exists"):
-            self._done.add(layer)
-        if status in _UNSIZED:
-            self._unsized.add(layer)
+            self._completed_layers.add(layer)
+        if status in _STATUSES_WITHOUT_SIZE:
+            self._unsized_layers.add(layer)
         else:
-            self._unsized.discard(layer)
+            self._unsized_layers.discard(layer)
         self._bytes[layer] = (done, total)
         return self._totals()
 
@@ -95,20 +95,20 @@ class LayerProgress:
 
         With the containerd image store, Docker 26 does not report the end of every layer.
         """
-        if self._done.issuperset(self._bytes):
+        if self._completed_layers.issuperset(self._bytes):
             return None
-        self._done.update(self._bytes)
-        self._unsized.clear()
+        self._completed_layers.update(self._bytes)
+        self._unsized_layers.clear()
         self._bytes = {layer: (total, total) for layer, (_, total) in self._bytes.items()}
         return self._totals()
 
     def _totals(self) -> PullProgress:
         return PullProgress(
-            layers_done=len(self._done),
+            layers_done=len(self._completed_layers),
             layers_total=len(self._bytes),
             bytes_done=sum(done for done, _ in self._bytes.values()),
             bytes_total=sum(total for _, total in self._bytes.values()),
-            has_sizes=not self._unsized,
+            has_sizes=not self._unsized_layers,
         )
 
 
@@ -125,7 +125,7 @@ class _Flight:
             listener(progress)
 
 
-_Key: TypeAlias = tuple[ImageOptions, RegistryCredentials | None]
+_PullKey: TypeAlias = tuple[ImageOptions, RegistryCredentials | None]
 
 
 class Puller:
@@ -134,11 +134,11 @@ class Puller:
     def __init__(
         self, client: EngineClient, *, silence_max_s: float, own_login: OwnLogin | None = None
     ) -> None:
-        self._own_login = own_login
+        self._read_node_login = own_login
         self._client = client
-        self._silence_max_s = silence_max_s
+        self._stall_timeout_s = silence_max_s
         self._room = asyncio.Semaphore(PULLS_MAX)
-        self._flights: dict[_Key, _Flight] = {}
+        self._pulls_in_flight: dict[_PullKey, _Flight] = {}
 
     async def pull(
         self,
@@ -148,10 +148,12 @@ class Puller:
     ) -> Pulled | Refused:
         """Bring an image to the node as its policy says; see `Runtime.pull`."""
         key = (image, credentials)
-        flight = self._flights.get(key)
+        flight = self._pulls_in_flight.get(key)
         if flight is None:
-            flight = self._flights[key] = _Flight()
-            flight.task = asyncio.create_task(self._run_flight(key, flight), name="docker-pull")
+            flight = self._pulls_in_flight[key] = _Flight()
+            flight.task = asyncio.create_task(
+                self._run_shared_pull(key, flight), name="docker-pull"
+            )
         assert flight.task is not None
         flight.waiting += 1
         if progress is not None:
@@ -168,35 +170,35 @@ class Puller:
             if progress is not None:
                 flight.listeners.remove(progress)
             if flight.waiting == 0:
-                await self._end_flight(key, flight)
+                await self._cancel_shared_pull(key, flight)
 
     async def close(self) -> None:
         """Cancel all pulls; their callers get `Unavailable`."""
-        for key, flight in tuple(self._flights.items()):
-            await self._end_flight(key, flight)
+        for key, flight in tuple(self._pulls_in_flight.items()):
+            await self._cancel_shared_pull(key, flight)
 
-    async def _end_flight(self, key: _Key, flight: _Flight) -> None:
-        if self._flights.get(key) is flight:
-            del self._flights[key]
+    async def _cancel_shared_pull(self, key: _PullKey, flight: _Flight) -> None:
+        if self._pulls_in_flight.get(key) is flight:
+            del self._pulls_in_flight[key]
         if flight.task is not None and not flight.task.done():
             flight.task.cancel()
             await asyncio.gather(flight.task, return_exceptions=True)
 
-    async def _run_flight(self, key: _Key, flight: _Flight) -> Pulled | Refused:
+    async def _run_shared_pull(self, key: _PullKey, flight: _Flight) -> Pulled | Refused:
         image, credentials = key
         local = await find_image(self._client, image.reference)
         is_usable = local is not None and matches_platform(local, image.platform)
         if image.pull_policy is PullPolicy.NEVER and not is_usable:
-            return _refuse_missing(image, local)
-        if local is not None and is_usable and not await self._is_due(image, local):
-            return Pulled(local["Id"], fetched=False, platform=_platform(local))
+            return _refuse_missing_image(image, local)
+        if local is not None and is_usable and not await self._needs_pull(image, local):
+            return Pulled(local["Id"], fetched=False, platform=_get_image_platform(local))
         flight.report(PullProgress(0, 0, 0, 0, has_sizes=False))
         async with self._room:
             failure = await with_own_login(
-                lambda login: self._fetch(image, login, flight.report),
+                lambda login: self._pull_from_registry(image, login, flight.report),
                 image.reference,
                 credentials,
-                self._own_login,
+                self._read_node_login,
             )
         if failure is not None:
             return failure
@@ -207,9 +209,9 @@ class Puller:
         await self._refresh_tag_time(image)
         await self._tag_if_missing(image.reference)
         is_new = local is None or local["Id"] != fetched["Id"]
-        return Pulled(fetched["Id"], fetched=is_new, platform=_platform(fetched))
+        return Pulled(fetched["Id"], fetched=is_new, platform=_get_image_platform(fetched))
 
-    async def _is_due(self, image: ImageOptions, local: Answer) -> bool:
+    async def _needs_pull(self, image: ImageOptions, local: Answer) -> bool:
         """Return whether the policy wants an image pulled that is on the node."""
         if image.pull_policy is not PullPolicy.REFRESH:
             return image.pull_policy is PullPolicy.ALWAYS
@@ -218,7 +220,7 @@ class Puller:
         now_ns = unix_ns_from_text(info["SystemTime"])
         if tagged_ns is None or now_ns is None:
             return True
-        return now_ns - tagged_ns > image.pull_refresh_after_s * _NANOSECONDS
+        return now_ns - tagged_ns > image.pull_refresh_after_s * _NS_PER_S
 
     async def _tag_if_missing(self, reference: str) -> None:
         """Give an image of `name:tag@digest` its tag, which serves when the registry is down.
@@ -239,7 +241,7 @@ class Puller:
         path = f"/images/{quote_path_segment(image.reference)}/tag"
         await self._client.call("POST", path, query={"repo": name, "tag": tag})
 
-    async def _fetch(
+    async def _pull_from_registry(
         self, image: ImageOptions, credentials: RegistryCredentials | None, report: Progress
     ) -> Refused | None:
         name, tag = name_and_tag(image.reference)
@@ -252,20 +254,20 @@ class Puller:
                 "/images/create",
                 query=query,
                 headers=auth_header(credentials, image.reference),
-                answer_timeout_s=self._silence_max_s,
+                answer_timeout_s=self._stall_timeout_s,
             ) as stream:
                 if stream.status >= 400:
                     return classify_pull_error(stream.status, await stream.refusal())
-                return await self._follow(stream, report)
+                return await self._read_pull_progress(stream, report)
         except (DeadlineExceeded, TimeoutError):
             await self._client.version()  # raises if it is the engine that does not answer
-            text = f"{image.reference}: the registry sent nothing for {self._silence_max_s:g} s"
+            text = f"{image.reference}: the registry sent nothing for {self._stall_timeout_s:g} s"
             return Refused(Refusal.REGISTRY_UNREACHABLE, text, retryable=True)
 
-    async def _follow(self, stream: EngineStream, report: Progress) -> Refused | None:
+    async def _read_pull_progress(self, stream: EngineStream, report: Progress) -> Refused | None:
         layers = LayerProgress()
         while True:
-            async with asyncio.timeout(self._silence_max_s):
+            async with asyncio.timeout(self._stall_timeout_s):
                 line = await stream.line()
             if not line:
                 if (progress := layers.finish()) is not None:
@@ -299,13 +301,13 @@ def matches_platform(local: Answer, platform: str) -> bool:
     return all(want == have for want, have in zip(wanted, image_platform, strict=False) if have)
 
 
-def _platform(local: Answer) -> str:
+def _get_image_platform(local: Answer) -> str:
     """Return the platform of an image; empty if it names none."""
     system, architecture = local.get("Os", ""), local.get("Architecture", "")
     return f"{system}/{architecture}" if system and architecture else ""
 
 
-def _refuse_missing(image: ImageOptions, local: Answer | None) -> Refused:
+def _refuse_missing_image(image: ImageOptions, local: Answer | None) -> Refused:
     if local is None:
         text = f"{image.reference} is not on this node, and its pull policy is never"
         return Refused(Refusal.IMAGE_NOT_FOUND, text)
@@ -327,6 +329,6 @@ def auth_header(credentials: RegistryCredentials | None, reference: str) -> dict
         "identitytoken": credentials.identity_token,
         "registrytoken": credentials.registry_token,
         # Docker 24 with containerd's store uses a login without address for Docker Hub.
-        "serveraddress": _HUB_ADDRESS if registry == DOCKER_HUB else registry,
+        "serveraddress": _DOCKER_HUB_ADDRESS if registry == DOCKER_HUB else registry,
     }
     return {"X-Registry-Auth": base64.urlsafe_b64encode(json.dumps(fields).encode()).decode()}

@@ -25,7 +25,7 @@ IMAGE: Final = "dray/volume-access"  # an image without files, made where it is 
 LABEL: Final = "dray.volume-access"
 _EMPTY_TAR: Final = bytes(1024)
 # Tells this daemon's helper containers from those left by a killed daemon.
-_DAEMON_TOKEN: Final = secrets.token_hex(8)
+_DAEMON_INSTANCE_ID: Final = secrets.token_hex(8)
 
 
 async def read_storage(client: EngineClient, *, with_sizes: bool) -> StorageAnswer:
@@ -44,10 +44,10 @@ async def _remove_stale_helpers(client: EngineClient, containers: Iterable[Answe
     """Remove a killed daemon's helper containers, which pin volumes; return the others."""
     kept = []
     for container in containers:
-        if (container.get("Labels") or {}).get(LABEL, _DAEMON_TOKEN) == _DAEMON_TOKEN:
+        if (container.get("Labels") or {}).get(LABEL, _DAEMON_INSTANCE_ID) == _DAEMON_INSTANCE_ID:
             kept.append(container)
         else:
-            await _remove(client, container["Id"])
+            await _remove_container(client, container["Id"])
     return kept
 
 
@@ -66,17 +66,17 @@ async def _read_disk_usage(client: EngineClient) -> dict[str, Any]:
 
 async def volume_directory(client: EngineClient, name: str) -> str:
     """Return the directory of a volume's files; see `Runtime.volume_directory`."""
-    answer = await _inspect_volume(client, name)
-    volume = volume_from_list(answer)
-    return str(answer["Mountpoint"]) if is_in_engine(volume.driver, volume.options) else ""
+    details = await _inspect_volume(client, name)
+    volume = volume_from_list(details)
+    return str(details["Mountpoint"]) if is_in_engine(volume.driver, volume.options) else ""
 
 
 async def _inspect_volume(client: EngineClient, name: str) -> Answer:
     try:
-        answer: Answer = await client.call("GET", f"/volumes/{quote_path_segment(name)}")
+        details: Answer = await client.call("GET", f"/volumes/{quote_path_segment(name)}")
     except EngineRefusal as error:
         raise NotFound(f"there is no volume {name} on this node") from error
-    return answer
+    return details
 
 
 @contextlib.asynccontextmanager
@@ -88,7 +88,7 @@ async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
     body: Fields = {
         "Image": IMAGE,
         "Cmd": ["never-runs"],
-        "Labels": {LABEL: _DAEMON_TOKEN},
+        "Labels": {LABEL: _DAEMON_INSTANCE_ID},
         "HostConfig": {
             "Mounts": [{**mount, "VolumeOptions": {"NoCopy": True}}],
             "NetworkMode": "none",
@@ -103,7 +103,7 @@ async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
     try:
         yield str(created["Id"])
     finally:
-        await _remove(client, created["Id"])
+        await _remove_container(client, created["Id"])
 
 
 async def _ensure_helper_image(client: EngineClient) -> None:
@@ -128,6 +128,6 @@ async def _ensure_helper_image(client: EngineClient) -> None:
             continue
 
 
-async def _remove(client: EngineClient, container_id: str) -> None:
+async def _remove_container(client: EngineClient, container_id: str) -> None:
     with contextlib.suppress(EngineRefusal):
         await client.call("DELETE", f"/containers/{container_id}")

@@ -39,15 +39,15 @@ __all__ = [
     "terminal_lines",
 ]
 
-_STREAMS: Final = {1: LogStream.STDOUT, 2: LogStream.STDERR}
+_LOG_STREAM_BY_NUMBER: Final = {1: LogStream.STDOUT, 2: LogStream.STDERR}
 _LOG_FRAME_BYTES_MAX: Final = 16 * 1024 * 1024  # drivers cut lines at 16 KiB; a sanity check
 _LOG_PART_BYTES: Final = 16 * 1024  # Docker cuts a longer line into parts of this size
-_STAMP_LENGTH: Final = 31  # "2006-01-02T15:04:05.000000000Z " as the engine writes it, in UTC
-_STAMP: Final = re.compile(rb"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}Z ")
+_TIMESTAMP_LENGTH: Final = 31  # "2006-01-02T15:04:05.000000000Z " as the engine writes it, in UTC
+_TIMESTAMP_PATTERN: Final = re.compile(rb"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}Z ")
 _EXEC_POLL_MIN_S: Final = 0.01
 _EXEC_POLL_MAX_S: Final = 1.0
-_PATH_STAT: Final = "x-docker-container-path-stat"
-_RESIZE_PAUSES_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)
+_PATH_STAT_HEADER: Final = "x-docker-container-path-stat"
+_RESIZE_RETRY_DELAYS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)
 
 
 # ---- logs ----------------------------------------------------------------------------------------
@@ -66,11 +66,11 @@ async def open_logs(
         yield _empty_log()
         return
     path = f"/containers/{container_id}/logs"
-    async with client.stream("GET", path, query=_log_query(query)) as stream:
+    async with client.stream("GET", path, query=_build_log_params(query)) as stream:
         if stream.status == 404:
             yield _empty_log()
         elif stream.status >= 400:
-            raise await _log_error(stream)
+            raise await _read_log_error(stream)
         elif inspected["Config"]["Tty"]:
             yield filter_by_time(terminal_lines(stream), query)
         else:
@@ -84,25 +84,25 @@ async def _empty_log() -> AsyncIterator[LogChunk]:
         yield chunk
 
 
-async def _log_error(stream: EngineStream) -> DrayError:
+async def _read_log_error(stream: EngineStream) -> DrayError:
     text = one_line(await stream.refusal())
     if "does not support reading" in text or "logging driver" in text:
         return FailedPrecondition(text, hint="read the output where the logging driver sends it")
     return Unavailable(text)
 
 
-def _log_query(query: LogQuery) -> dict[str, str]:
+def _build_log_params(query: LogQuery) -> dict[str, str]:
     fields = {"stdout": "1", "stderr": "1", "timestamps": "1", "follow": str(int(query.follow))}
     if query.since_unix_ns is not None:
-        fields["since"] = _seconds_text(query.since_unix_ns)
+        fields["since"] = _format_unix_seconds(query.since_unix_ns)
     if query.until_unix_ns is not None:
-        fields["until"] = _seconds_text(query.until_unix_ns)
+        fields["until"] = _format_unix_seconds(query.until_unix_ns)
     if query.tail_lines is not None:
         fields["tail"] = str(query.tail_lines)
     return fields
 
 
-def _seconds_text(unix_ns: int) -> str:
+def _format_unix_seconds(unix_ns: int) -> str:
     return f"{unix_ns // 1_000_000_000}.{unix_ns % 1_000_000_000:09d}"
 
 
@@ -122,10 +122,10 @@ async def framed_lines(stream: EngineStream) -> AsyncIterator[LogChunk]:
     """Yield the output of a container without a terminal: a frame has a line, or a part of one."""
     while (head := await stream.frame_head()) is not None:
         number, length = head
-        if length > _LOG_FRAME_BYTES_MAX or number not in _STREAMS:
+        if length > _LOG_FRAME_BYTES_MAX or number not in _LOG_STREAM_BY_NUMBER:
             raise PeerMisbehaved(f"the Docker Engine sent a log frame ({number}, {length} bytes)")
         frame = await stream.read_exactly(length)
-        for chunk in _split_message(_STREAMS[number], frame):
+        for chunk in _split_log_message(_LOG_STREAM_BY_NUMBER[number], frame):
             yield chunk
 
 
@@ -134,20 +134,20 @@ async def terminal_lines(stream: EngineStream) -> AsyncIterator[LogChunk]:
 
     A line ends with a newline, or is cut by Docker after 16 KiB; then the next part's time follows.
     """
-    while stamp := await stream.read_exactly(_STAMP_LENGTH):
+    while stamp := await stream.read_exactly(_TIMESTAMP_LENGTH):
         data = await stream.line_upto(_LOG_PART_BYTES)
         if not data.endswith(b"\n"):
-            following = await stream.peek(_STAMP_LENGTH)
-            if following and not _STAMP.match(following):
+            following = await stream.peek(_TIMESTAMP_LENGTH)
+            if following and not _TIMESTAMP_PATTERN.match(following):
                 data += await stream.line()
         is_whole = data.endswith(b"\n")
         # A terminal ends its lines with "\r\n".
         data = data.removesuffix(b"\n").removesuffix(b"\r") + (b"\n" if is_whole else b"")
-        for chunk in _split_message(LogStream.STDOUT, stamp + data):
+        for chunk in _split_log_message(LogStream.STDOUT, stamp + data):
             yield chunk
 
 
-def _split_message(origin: LogStream, message: bytes) -> list[LogChunk]:
+def _split_log_message(origin: LogStream, message: bytes) -> list[LogChunk]:
     """Return a message of the log in chunks of at most 64 KiB."""
     stamp, _, data = message.partition(b" ")
     unix_ns = unix_ns_from_text(stamp.decode("ascii", "replace"))
@@ -173,7 +173,7 @@ class DockerExec:
         self._stream = stream
         self._exec_id = exec_id
         self._tty = tty
-        self._is_over = asyncio.Event()
+        self._output_ended = asyncio.Event()
 
     async def output(self) -> AsyncIterator[tuple[LogStream, bytes]]:
         """Yield output as it comes, in order, until the command ends."""
@@ -182,11 +182,13 @@ class DockerExec:
                 yield LogStream.STDOUT, piece
         else:
             while (head := await self._stream.frame_head()) is not None:
-                number, left = head
-                while left > 0 and (piece := await self._stream.read(min(left, PIECE_BYTES_MAX))):
-                    left -= len(piece)
-                    yield _STREAMS.get(number, LogStream.STDERR), piece
-        self._is_over.set()
+                number, remaining = head
+                while remaining > 0 and (
+                    piece := await self._stream.read(min(remaining, PIECE_BYTES_MAX))
+                ):
+                    remaining -= len(piece)
+                    yield _LOG_STREAM_BY_NUMBER.get(number, LogStream.STDERR), piece
+        self._output_ended.set()
 
     async def write(self, data: bytes) -> None:
         """Send input; waits while the command does not read."""
@@ -200,7 +202,7 @@ class DockerExec:
     async def resize(self, columns: int, rows: int) -> None:
         """Set the size of the terminal; no error if the command has ended."""
         size = {"h": str(rows), "w": str(columns)}
-        for pause_s in _RESIZE_PAUSES_S:
+        for delay_s in _RESIZE_RETRY_DELAYS_S:
             try:
                 await self._client.call("POST", f"/exec/{self._exec_id}/resize", query=size)
             except (EngineRefusal, Unavailable):
@@ -209,21 +211,21 @@ class DockerExec:
                     return
             else:
                 return
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(delay_s)
 
     async def exit_code(self) -> int:
         """Return the exit status; waits for the end."""
-        pause_s = _EXEC_POLL_MIN_S
+        delay_s = _EXEC_POLL_MIN_S
         while (status := await self._poll_exit_code()) is None:
-            if self._is_over.is_set():
+            if self._output_ended.is_set():
                 # The engine sets the status shortly after the output's end.
-                await asyncio.sleep(pause_s)
+                await asyncio.sleep(delay_s)
             else:
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(pause_s):
-                        await self._is_over.wait()
-                    pause_s = _EXEC_POLL_MIN_S
-            pause_s = min(2 * pause_s, _EXEC_POLL_MAX_S)
+                    async with asyncio.timeout(delay_s):
+                        await self._output_ended.wait()
+                    delay_s = _EXEC_POLL_MIN_S
+            delay_s = min(2 * delay_s, _EXEC_POLL_MAX_S)
         return status
 
     async def send_signal(self, signal: str) -> None:
@@ -232,7 +234,9 @@ class DockerExec:
         details = await self._client.call("GET", f"/exec/{self._exec_id}/json")
         pid = int(details.get("Pid") or 0)
         if details["Running"] and pid > 0:
-            await asyncio.to_thread(_kill, pid, number, str(details["ContainerID"]))
+            await asyncio.to_thread(
+                _signal_container_process, pid, number, str(details["ContainerID"])
+            )
 
     async def _poll_exit_code(self) -> int | None:
         try:
@@ -245,7 +249,7 @@ class DockerExec:
         return None if details["Running"] or code is None else int(code)
 
 
-def _kill(pid: int, number: int, container_id: str) -> None:
+def _signal_container_process(pid: int, number: int, container_id: str) -> None:
     """Send a signal to a process of a container.
 
     The engine may run in another PID namespace, so the process' control group is checked first.
@@ -314,7 +318,7 @@ async def open_archive(
     target = f"/containers/{container_id}/archive"
     if follow_link:
         async with client.stream("HEAD", target, query={"path": path}) as stream:
-            path = _link_target(stream.headers.get(_PATH_STAT, "")) or path
+            path = _parse_link_target(stream.headers.get(_PATH_STAT_HEADER, "")) or path
     async with client.stream("GET", target, query={"path": path}) as stream:
         if stream.status >= 400:
             text = one_line(await stream.refusal())
@@ -328,7 +332,7 @@ def _make_not_found(path: str, text: str) -> NotFound:
     return NotFound(f"there is no {path} in the container" if is_path else text)
 
 
-def _link_target(stat: str) -> str:
+def _parse_link_target(stat: str) -> str:
     """Return the target of a symbolic link, resolved by the engine; empty: the path is no link."""
     try:
         path_stat = json.loads(base64.b64decode(stat, validate=True))

@@ -13,17 +13,17 @@ from dray.node.runtime.docker.core.answers import Answer
 
 __all__ = ["companion_name", "labelled_name", "with_added_labels"]
 
-_SUFFIX: Final = ".dray-labels"
+_COMPANION_SUFFIX: Final = ".dray-labels"
 
 
 def companion_name(name: str) -> str:
     """Return the name of the volume that stores the labels added to this one."""
-    return name + _SUFFIX
+    return name + _COMPANION_SUFFIX
 
 
 def labelled_name(name: str) -> str:
     """Return the name of the volume whose companion this is; empty: it is no companion."""
-    return name.removesuffix(_SUFFIX) if name.endswith(_SUFFIX) else ""
+    return name.removesuffix(_COMPANION_SUFFIX) if name.endswith(_COMPANION_SUFFIX) else ""
 
 
 def with_added_labels(volumes: Iterable[Answer]) -> list[Answer]:

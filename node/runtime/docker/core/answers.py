@@ -50,7 +50,7 @@ EVENT_ACTIONS: Final[Mapping[str, RuntimeEventKind]] = {
     "unpause": RuntimeEventKind.PAUSE_CHANGED,
 }
 
-_STATES: Final[Mapping[str, ContainerState]] = {
+_STATE_BY_STATUS: Final[Mapping[str, ContainerState]] = {
     "created": ContainerState.CREATED,
     "running": ContainerState.RUNNING,
     "restarting": ContainerState.RUNNING,
@@ -59,17 +59,21 @@ _STATES: Final[Mapping[str, ContainerState]] = {
     "removing": ContainerState.EXITED,
     "dead": ContainerState.EXITED,
 }
-_HEALTH: Final[Mapping[str, Health]] = {
+_HEALTH_BY_STATUS: Final[Mapping[str, Health]] = {
     "starting": Health.STARTING,
     "healthy": Health.HEALTHY,
     "unhealthy": Health.UNHEALTHY,
 }
-_UNRUN: Final = re.compile(r"containerd\.sock|(?:: unavailable|ttrpc: closed)(?:: unknown)?$")
-_HEALTH_IN_STATUS: Final = re.compile(r"\((?:health: )?(starting|healthy|unhealthy)\)")
-_TIME: Final = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)")
-_ANONYMOUS: Final = re.compile(r"[0-9a-f]{64}")
-_NANOSECONDS: Final = 1_000_000_000
-_NEVER: Final = "0001-01-01"  # Go's zero time
+_CHECK_NOT_RUN_PATTERN: Final = re.compile(
+    r"containerd\.sock|(?:: unavailable|ttrpc: closed)(?:: unknown)?$"
+)
+_HEALTH_STATUS_PATTERN: Final = re.compile(r"\((?:health: )?(starting|healthy|unhealthy)\)")
+_RFC3339_PATTERN: Final = re.compile(
+    r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)"
+)
+_ANONYMOUS_VOLUME_PATTERN: Final = re.compile(r"[0-9a-f]{64}")
+_NS_PER_S: Final = 1_000_000_000
+_GO_ZERO_DATE: Final = "0001-01-01"  # Go's zero time
 
 
 def container_from_inspect(data: Answer) -> Container:
@@ -77,21 +81,21 @@ def container_from_inspect(data: Answer) -> Container:
     state = data["State"]
     # A status of a later engine that is not known here is derived from the process.
     running = ContainerState.RUNNING if state.get("Running") else ContainerState.EXITED
-    doing = _STATES.get(state["Status"], running)
+    container_state = _STATE_BY_STATUS.get(state["Status"], running)
     started_unix_s = _parse_unix_s(state.get("StartedAt", ""))
-    if doing is ContainerState.EXITED and not started_unix_s:
+    if container_state is ContainerState.EXITED and not started_unix_s:
         # It is being removed and has never run: its exit code of 0 means nothing.
-        doing = ContainerState.CREATED
-    is_alive = doing in (ContainerState.RUNNING, ContainerState.PAUSED)
+        container_state = ContainerState.CREATED
+    is_alive = container_state in (ContainerState.RUNNING, ContainerState.PAUSED)
     health, reason = _parse_health(state.get("Health") or {})
     labels = data["Config"].get("Labels") or {}
     return Container(
         container_id=data["Id"],
         name=str(data["Name"]).removeprefix("/"),
         identity=identity_from_labels(labels),
-        state=doing,
+        state=container_state,
         health=health,
-        exit_code=state["ExitCode"] if doing is ContainerState.EXITED else None,
+        exit_code=state["ExitCode"] if container_state is ContainerState.EXITED else None,
         oom_killed=bool(state.get("OOMKilled")),
         error=state.get("Error", ""),
         pid=state.get("Pid", 0) if is_alive else 0,
@@ -114,7 +118,8 @@ def _parse_volumes(data: Answer) -> tuple[MountedVolume, ...]:
         MountedVolume(
             mount["Destination"],
             mount["Name"],
-            mount["Name"] not in named and _ANONYMOUS.fullmatch(mount["Name"]) is not None,
+            mount["Name"] not in named
+            and _ANONYMOUS_VOLUME_PATTERN.fullmatch(mount["Name"]) is not None,
         )
         for mount in data.get("Mounts") or ()
         if mount.get("Type") == "volume" and mount.get("RW")
@@ -127,11 +132,15 @@ def _parse_health(health_state: Answer) -> tuple[Health, str]:
     While containerd is unreachable the engine cannot run checks, counts them as failed and reports
     all containers as unhealthy. The last check that could run counts then.
     """
-    found = _HEALTH.get(health_state.get("Status", ""), Health.NONE)
-    if found is not Health.UNHEALTHY:
-        return found, ""
+    health = _HEALTH_BY_STATUS.get(health_state.get("Status", ""), Health.NONE)
+    if health is not Health.UNHEALTHY:
+        return health, ""
     results = health_state.get("Log") or [{}]
-    ran = [result for result in results if not _UNRUN.search(str(result.get("Output", "")))]
+    ran = [
+        result
+        for result in results
+        if not _CHECK_NOT_RUN_PATTERN.search(str(result.get("Output", "")))
+    ]
     if not ran:
         return Health.STARTING, ""  # no check has run yet
     exit_code, output = ran[-1].get("ExitCode", -1), str(ran[-1].get("Output") or "")
@@ -147,8 +156,8 @@ def health_from_list(entry: Answer) -> Health:
     """
     if entry.get("State") == "paused":  # differs from its task's health, so it gets inspected
         return Health.UNHEALTHY
-    found = _HEALTH_IN_STATUS.search(str(entry.get("Status", "")))
-    return Health.NONE if found is None else _HEALTH[found[1]]
+    match = _HEALTH_STATUS_PATTERN.search(str(entry.get("Status", "")))
+    return Health.NONE if match is None else _HEALTH_BY_STATUS[match[1]]
 
 
 def _parse_address(data: Answer) -> str:
@@ -164,18 +173,18 @@ def unix_ns_from_text(text: str) -> int | None:
 
     The standard library has microseconds only, which do not tell log lines apart.
     """
-    found = _TIME.fullmatch(text)
-    if found is None:
+    match = _RFC3339_PATTERN.fullmatch(text)
+    if match is None:
         return None
-    whole, fraction, zone = found.groups()
-    moment = datetime.fromisoformat(whole + ("+00:00" if zone == "Z" else zone))
+    date_time, fraction, zone = match.groups()
+    moment = datetime.fromisoformat(date_time + ("+00:00" if zone == "Z" else zone))
     seconds = round((moment - datetime(1970, 1, 1, tzinfo=UTC)).total_seconds())
-    return seconds * _NANOSECONDS + int((fraction or "0").ljust(9, "0"))
+    return seconds * _NS_PER_S + int((fraction or "0").ljust(9, "0"))
 
 
 def _parse_unix_s(text: str) -> float:
-    unix_ns = None if text.startswith(_NEVER) else unix_ns_from_text(text)
-    return 0.0 if unix_ns is None else unix_ns / _NANOSECONDS
+    unix_ns = None if text.startswith(_GO_ZERO_DATE) else unix_ns_from_text(text)
+    return 0.0 if unix_ns is None else unix_ns / _NS_PER_S
 
 
 def event_from_json(data: Answer) -> RuntimeEvent | None:
@@ -187,13 +196,13 @@ def event_from_json(data: Answer) -> RuntimeEvent | None:
         kind=kind,
         container_id=data["Actor"]["ID"],
         identity=identity_from_labels(data["Actor"].get("Attributes") or {}),
-        unix_s=data.get("timeNano", 0) / _NANOSECONDS,
+        unix_s=data.get("timeNano", 0) / _NS_PER_S,
     )
 
 
 def usage_from_stats(container_id: str, data: Answer) -> ContainerUsage | None:
     """Return a container's resource use; None: it does not run."""
-    if str(data.get("read", _NEVER)).startswith(_NEVER):
+    if str(data.get("read", _GO_ZERO_DATE)).startswith(_GO_ZERO_DATE):
         return None
     networks = (data.get("networks") or {}).values()
     memory = data.get("memory_stats") or {}
@@ -248,12 +257,12 @@ def engine_info(data: Answer) -> EngineInfo:
         cgroup_version=int(data.get("CgroupVersion") or 1),
         cpus=int(data.get("NCPU") or 0),
         unlimited=missing_limits(data),
-        images_in_containerd=_is_in_containerd(data),
+        images_in_containerd=_uses_external_containerd_store(data),
         labels=string_map({name: value for name, equals, value in labels if equals}),
     )
 
 
-def _is_in_containerd(data: Answer) -> bool:
+def _uses_external_containerd_store(data: Answer) -> bool:
     """Return whether images are stored by a containerd that the engine did not start.
 
     Docker 27 and later name its socket; a containerd that the engine started has it below `docker`,
@@ -271,7 +280,7 @@ def _is_in_containerd(data: Answer) -> bool:
 # cgroup v2 nobody can set `mem_swappiness`), and says so in warnings: sentences for people from
 # verifyPlatformContainerSettings in daemon/daemon_unix.go, Docker 20.10 to 29.
 # (pattern, key of a Compose file)
-_SENTENCES: Final = (
+_DROPPED_SETTING_PATTERNS: Final = (
     (r"memory limit cap", "mem_limit"),
     (r"swap limit cap", "memswap_limit"),
     (r"memory swappiness", "mem_swappiness"),
@@ -290,7 +299,7 @@ _SENTENCES: Final = (
 )
 
 # (field of `GET /info`, resource that cannot be limited if it is false)
-_LIMITS: Final = (
+_LIMIT_SUPPORT_FIELDS: Final = (
     ("MemoryLimit", "memory"),
     ("SwapLimit", "swap"),
     ("CpuCfsQuota", "CPU time"),
@@ -307,17 +316,17 @@ def dropped_settings(warnings: Iterable[str], limits: ResourceLimits) -> tuple[s
         limits: The requested limits. Without one for swap the engine sets a default, whose loss
             does not matter.
     """
-    found = [
+    keys = [
         key
         for warning in warnings
-        for pattern, key in _SENTENCES
+        for pattern, key in _DROPPED_SETTING_PATTERNS
         if re.search(pattern, warning, re.IGNORECASE)
     ]
     if limits.memory_swap_bytes is None:
-        found = [key for key in found if key != "memswap_limit"]
-    return tuple(dict.fromkeys(found))
+        keys = [key for key in keys if key != "memswap_limit"]
+    return tuple(dict.fromkeys(keys))
 
 
 def missing_limits(info: Mapping[str, object]) -> tuple[str, ...]:
     """Return the resources that the engine cannot limit on this machine, from `GET /info`."""
-    return tuple(what for field, what in _LIMITS if info.get(field) is False)
+    return tuple(what for field, what in _LIMIT_SUPPORT_FIELDS if info.get(field) is False)

@@ -76,13 +76,13 @@ LABELS: Final = frozenset(
 
 SYSTEM_PATHS_UNCONFINED: Final = "systempaths=unconfined"
 RESOLV_CONF: Final = "/etc/resolv.conf"
-_RECURSIVE: Final = frozenset({"", "enabled", "disabled", "writable", "readonly"})
+_BIND_RECURSIVE_MODES: Final = frozenset({"", "enabled", "disabled", "writable", "readonly"})
 
 Json: TypeAlias = "bool | int | float | str | Sequence[Json] | Mapping[str, Json] | None"
 Fields: TypeAlias = dict[str, Json]
 
 
-_NANOSECONDS: Final = 1_000_000_000
+_NS_PER_S: Final = 1_000_000_000
 _NANO_CPUS_PER_MILLI: Final = 1_000_000
 
 
@@ -113,8 +113,8 @@ def create_body(
     if unsupported:
         return Refused(Refusal.INVALID, f"{request.name}: {'; '.join(unsupported)}"[:500])
     spec = request.spec
-    body = _config(request, image_entrypoint)
-    host = _host_config(request, api)
+    body = _build_container_config(request, image_entrypoint)
+    host = _build_host_config(request, api)
     if cpus and spec.limits.cpu_millis is not None and spec.limits.cpu_millis > cpus * 1_000:
         del host["NanoCpus"]  # more than all CPUs: no limit, and the engine would refuse it
     _add_network(body, host, request.network, api)
@@ -179,13 +179,13 @@ def _drop_empty(**fields: Json) -> Fields:
     return {name: value for name, value in fields.items() if value not in (None, "", (), {})}
 
 
-def _config(request: ContainerRequest, image_entrypoint: Sequence[str]) -> Fields:
+def _build_container_config(request: ContainerRequest, image_entrypoint: Sequence[str]) -> Fields:
     """Return the top level of the body."""
     spec = request.spec
     extra_labels = {LABEL_TASK_VOLUMES: "true"} if request.has_task_volumes else {}
     body: Fields = {
         "Image": spec.image.reference,
-        "Env": _environment(request.environment, spec.environment),
+        "Env": _build_env(request.environment, spec.environment),
         "Labels": {**dict(spec.labels), **identity_labels(request.identity), **extra_labels},
         "Tty": spec.tty,
         "OpenStdin": spec.stdin_open,
@@ -208,18 +208,18 @@ def _config(request: ContainerRequest, image_entrypoint: Sequence[str]) -> Field
     if spec.command is not None:
         body["Cmd"] = list(spec.command)
     if spec.healthcheck is not None:
-        body["Healthcheck"] = _healthcheck(spec.healthcheck)
+        body["Healthcheck"] = _build_healthcheck(spec.healthcheck)
     return body
 
 
-def _environment(defaults: StringMap, variables: Sequence[EnvVar]) -> list[str]:
+def _build_env(defaults: StringMap, variables: Sequence[EnvVar]) -> list[str]:
     """Return `NAME=value`; a bare `NAME` unsets a variable of the image."""
     values: dict[str, str | None] = dict(defaults)
     values.update((variable.name, variable.value) for variable in variables)
     return [name if value is None else f"{name}={value}" for name, value in values.items()]
 
 
-def _healthcheck(check: Healthcheck) -> Fields:
+def _build_healthcheck(check: Healthcheck) -> Fields:
     """Return the health check; 0 and an empty test mean the image's own values."""
     match check.kind:
         case HealthcheckKind.INHERIT:
@@ -234,19 +234,19 @@ def _healthcheck(check: Healthcheck) -> Fields:
             assert_never(check.kind)
     return _drop_empty(
         Test=test or None,
-        Interval=_nanoseconds(check.interval_s),
-        Timeout=_nanoseconds(check.timeout_s),
-        StartPeriod=_nanoseconds(check.start_period_s),
-        StartInterval=_nanoseconds(check.start_interval_s),
+        Interval=_to_nanoseconds(check.interval_s),
+        Timeout=_to_nanoseconds(check.timeout_s),
+        StartPeriod=_to_nanoseconds(check.start_period_s),
+        StartInterval=_to_nanoseconds(check.start_interval_s),
         Retries=check.retries,
     )
 
 
-def _nanoseconds(seconds: float | None) -> int | None:
-    return None if seconds is None else round(seconds * _NANOSECONDS)
+def _to_nanoseconds(seconds: float | None) -> int | None:
+    return None if seconds is None else round(seconds * _NS_PER_S)
 
 
-def _host_config(request: ContainerRequest, api: ApiVersion) -> Fields:
+def _build_host_config(request: ContainerRequest, api: ApiVersion) -> Fields:
     spec = request.spec
     is_cdi = [("=" in device.source) for device in spec.devices]
     cdi = [device.source for device, named in zip(spec.devices, is_cdi, strict=True) if named]
@@ -289,13 +289,13 @@ def _host_config(request: ContainerRequest, api: ApiVersion) -> Fields:
             Runtime=spec.runtime,
             Isolation=spec.isolation,
         ),
-        **_security(spec.security),
-        **_limits(spec.limits),
-        **_file_systems(request, api),
+        **_build_security_fields(spec.security),
+        **_build_limit_fields(spec.limits),
+        **_build_mount_fields(request, api),
     }
 
 
-def _security(security: Security) -> Fields:
+def _build_security_fields(security: Security) -> Fields:
     options = [o for o in security.security_opt if o != SYSTEM_PATHS_UNCONFINED]
     # Docker's command line translates this option to these fields; the engine does not know it.
     is_unmasked = len(options) < len(security.security_opt)
@@ -320,7 +320,7 @@ def _security(security: Security) -> Fields:
     }
 
 
-def _limits(limits: ResourceLimits) -> Fields:
+def _build_limit_fields(limits: ResourceLimits) -> Fields:
     blkio = limits.blkio
     cpus = limits.cpu_millis
     block: Fields = {}
@@ -331,10 +331,10 @@ def _limits(limits: ResourceLimits) -> Fields:
         block = _drop_empty(
             BlkioWeight=blkio.weight or None,
             BlkioWeightDevice=weights or None,
-            BlkioDeviceReadBps=_rates(blkio.read_bps),
-            BlkioDeviceReadIOps=_rates(blkio.read_iops),
-            BlkioDeviceWriteBps=_rates(blkio.write_bps),
-            BlkioDeviceWriteIOps=_rates(blkio.write_iops),
+            BlkioDeviceReadBps=_build_blkio_rates(blkio.read_bps),
+            BlkioDeviceReadIOps=_build_blkio_rates(blkio.read_iops),
+            BlkioDeviceWriteBps=_build_blkio_rates(blkio.write_bps),
+            BlkioDeviceWriteIOps=_build_blkio_rates(blkio.write_iops),
         )
     ulimits: list[Json] = [{"Name": u.name, "Soft": u.soft, "Hard": u.hard} for u in limits.ulimits]
     return block | _drop_empty(
@@ -357,14 +357,14 @@ def _limits(limits: ResourceLimits) -> Fields:
     )
 
 
-def _rates(rates: Sequence[BlkioDeviceRate]) -> list[Json] | None:
+def _build_blkio_rates(rates: Sequence[BlkioDeviceRate]) -> list[Json] | None:
     return [{"Path": limit.path, "Rate": limit.rate} for limit in rates] or None
 
 
 # ---- file systems --------------------------------------------------------------------------------
 
 
-def _file_systems(request: ContainerRequest, api: ApiVersion) -> Fields:
+def _build_mount_fields(request: ContainerRequest, api: ApiVersion) -> Fields:
     mounts: list[Json] = []
     binds: list[str] = []
     tmpfs: dict[str, str] = {}
@@ -372,11 +372,11 @@ def _file_systems(request: ContainerRequest, api: ApiVersion) -> Fields:
         if is_anonymous(mount):
             continue  # in `Volumes`: for those in `Mounts` Docker does not track other users
         if mount.kind is MountKind.TMPFS:
-            tmpfs[mount.target] = _tmpfs_options(mount)
+            tmpfs[mount.target] = _format_tmpfs_options(mount)
         elif is_legacy_bind(mount, api):
-            binds.append(_legacy_bind(mount))
+            binds.append(_format_legacy_bind(mount))
         else:
-            mounts.append(_mount(mount, api))
+            mounts.append(_build_mount(mount, api))
     files = list(request.files)
     if request.network.resolv_conf:
         files.append((request.network.resolv_conf, RESOLV_CONF))
@@ -387,7 +387,7 @@ def _file_systems(request: ContainerRequest, api: ApiVersion) -> Fields:
     return _drop_empty(Mounts=mounts or None, Binds=binds or None, Tmpfs=tmpfs)
 
 
-def _legacy_bind(mount: Mount) -> str:
+def _format_legacy_bind(mount: Mount) -> str:
     bind = mount.bind
     options = ["ro"] if mount.read_only else []
     options += [o for o in (mount.consistency,) if o]
@@ -398,7 +398,7 @@ def _legacy_bind(mount: Mount) -> str:
     return ":".join([mount.source, mount.target, *([",".join(options)] if options else [])])
 
 
-def _tmpfs_options(mount: Mount) -> str:
+def _format_tmpfs_options(mount: Mount) -> str:
     """Return the options as text, the only form in which every engine takes raw options."""
     options = ["ro"] if mount.read_only else []
     if mount.tmpfs is not None:
@@ -410,7 +410,7 @@ def _tmpfs_options(mount: Mount) -> str:
     return ",".join(options)
 
 
-def _mount(mount: Mount, api: ApiVersion) -> Fields:
+def _build_mount(mount: Mount, api: ApiVersion) -> Fields:
     shared = _drop_empty(
         Source=mount.source,
         Target=mount.target,
@@ -419,9 +419,17 @@ def _mount(mount: Mount, api: ApiVersion) -> Fields:
     )
     match mount.kind:
         case MountKind.BIND:
-            return {"Type": "bind", **shared, **_drop_empty(BindOptions=_bind_options(mount, api))}
+            return {
+                "Type": "bind",
+                **shared,
+                **_drop_empty(BindOptions=_build_bind_options(mount, api)),
+            }
         case MountKind.VOLUME:
-            return {"Type": "volume", **shared, **_drop_empty(VolumeOptions=_volume_options(mount))}
+            return {
+                "Type": "volume",
+                **shared,
+                **_drop_empty(VolumeOptions=_build_volume_options(mount)),
+            }
         case MountKind.IMAGE:
             options = _drop_empty(Subpath=mount.image_subpath)
             return {"Type": "image", **shared, **_drop_empty(ImageOptions=options)}
@@ -431,7 +439,7 @@ def _mount(mount: Mount, api: ApiVersion) -> Fields:
             assert_never(mount.kind)
 
 
-def _bind_options(mount: Mount, api: ApiVersion) -> Fields:
+def _build_bind_options(mount: Mount, api: ApiVersion) -> Fields:
     bind = mount.bind
     makes_source = bind is None or bind.create_host_path
     create = makes_source and api >= SINCE_CREATE_MOUNTPOINT
@@ -446,7 +454,7 @@ def _bind_options(mount: Mount, api: ApiVersion) -> Fields:
     )
 
 
-def _volume_options(mount: Mount) -> Fields:
+def _build_volume_options(mount: Mount) -> Fields:
     volume = mount.volume
     if volume is None:
         return {}
@@ -514,12 +522,12 @@ def problems(request: ContainerRequest, api: ApiVersion) -> Iterator[str]:
     yield from _network_problems(request.network)
     for mount in spec.mounts:
         yield from (f"mount {mount.target}: {text}" for text in _mount_problems(mount, api))
-    yield from _target_problems(request)
+    yield from _duplicate_target_problems(request)
 
 
 def _describe_old_api(what: str, since: ApiVersion, api: ApiVersion) -> str:
-    needed, spoken = (f"{major}.{minor}" for major, minor in (since, api))
-    return f"{what} needs Docker Engine API {needed}, this engine speaks {spoken}"
+    needed, supported = (f"{major}.{minor}" for major, minor in (since, api))
+    return f"{what} needs Docker Engine API {needed}, this engine speaks {supported}"
 
 
 def _healthcheck_problems(check: Healthcheck | None, api: ApiVersion) -> Iterator[str]:
@@ -571,7 +579,7 @@ def _mount_problems(mount: Mount, api: ApiVersion) -> Iterator[str]:
         MountKind.IMAGE: mount.image_subpath or None,
     }
     for other, value in options.items():
-        if value is not None and other is not kind and not _is_labelled_volume(mount):
+        if value is not None and other is not kind and not _is_selinux_labelled_volume(mount):
             yield f"it has {other.name.lower()} options"
     match kind:
         case MountKind.BIND:
@@ -595,7 +603,7 @@ def _mount_problems(mount: Mount, api: ApiVersion) -> Iterator[str]:
             assert_never(kind)
 
 
-def _is_labelled_volume(mount: Mount) -> bool:
+def _is_selinux_labelled_volume(mount: Mount) -> bool:
     """Return whether this is a named volume with an SELinux label, an option that both have."""
     if mount.kind is not MountKind.VOLUME or not mount.source or mount.bind is None:
         return False
@@ -607,7 +615,7 @@ def _bind_problems(mount: Mount, api: ApiVersion) -> Iterator[str]:
     if not mount.source.startswith("/"):
         yield f"the source {mount.source!r} is not an absolute path"
     recursive = mount.bind.recursive if mount.bind is not None else ""
-    if recursive not in _RECURSIVE:
+    if recursive not in _BIND_RECURSIVE_MODES:
         yield f"recursive is {recursive!r}"
     if recursive in ("writable", "readonly") and api < SINCE_1_44:
         yield _describe_old_api(f"recursive: {recursive}", SINCE_1_44, api)
@@ -621,7 +629,7 @@ def _bind_problems(mount: Mount, api: ApiVersion) -> Iterator[str]:
         yield "selinux cannot be combined with create_host_path: false"
 
 
-def _target_problems(request: ContainerRequest) -> Iterator[str]:
+def _duplicate_target_problems(request: ContainerRequest) -> Iterator[str]:
     targets = [mount.target for mount in request.spec.mounts]
     targets += [target for _, target in request.files]
     if request.network.resolv_conf:

@@ -15,10 +15,10 @@ from dray.node.runtime.interface import Refusal, Refused
 __all__ = ["MESSAGE_LENGTH_MAX", "classify_pull_error", "one_line", "refused"]
 
 MESSAGE_LENGTH_MAX: Final = 500
-_BAD_REQUEST: Final = 400
-_DENIED: Final = (401, 403)
+_HTTP_BAD_REQUEST: Final = 400
+_HTTP_DENIED_STATUSES: Final = (401, 403)
 
-_FORMAT_HINT: Final = (
+_EXEC_FORMAT_HINT: Final = (
     "the program is for another processor type than this node's, or a script "
     "without a #! line: build the image for this platform, or restrict the service "
     "to nodes with its own"
@@ -60,9 +60,13 @@ _ERROR_PATTERNS: Final[tuple[tuple[str, Refusal, bool], ...]] = (
     ),
 )
 
-_HTTP: Final = r"\b(?:unexpected (?:http )?status\b.*|parsing http) "  # before a registry's status
+_HTTP_STATUS_PREFIX: Final = (
+    r"\b(?:unexpected (?:http )?status\b.*|parsing http) "  # before a registry's status
+)
 
-_NAME: Final = re.compile(r"\S+/\S{2,}")  # an image's name or an address, but not "i/o"
+_IMAGE_NAME_PATTERN: Final = re.compile(
+    r"\S+/\S{2,}"
+)  # an image's name or an address, but not "i/o"
 # An image may be called "denied" or "eof", so names are removed before these are searched.
 _PULL_ERROR_PATTERNS: Final[tuple[tuple[str, Refusal, bool], ...]] = (
     (r"no space left on device|disk quota exceeded", Refusal.DISK_FULL, True),
@@ -73,7 +77,8 @@ _PULL_ERROR_PATTERNS: Final[tuple[tuple[str, Refusal, bool], ...]] = (
         False,
     ),
     (
-        _HTTP + r"(?:408|425|429|5\d\d)\b|toomanyrequests|too many requests|\brate limit",
+        _HTTP_STATUS_PREFIX
+        + r"(?:408|425|429|5\d\d)\b|toomanyrequests|too many requests|\brate limit",
         Refusal.REGISTRY_UNREACHABLE,
         True,
     ),
@@ -81,13 +86,17 @@ _PULL_ERROR_PATTERNS: Final[tuple[tuple[str, Refusal, bool], ...]] = (
     # Docker Hub gives the same answer for missing and private repositories.
     (r"repository does not exist|manifest unknown|name unknown", Refusal.IMAGE_NOT_FOUND, False),
     (
-        r"manifest for .* not found|no such image|not found: |unknown blob|" + _HTTP + "404"
+        r"manifest for .* not found|no such image|not found: |unknown blob|"
+        + _HTTP_STATUS_PREFIX
+        + "404"
         r"|(?s:^unknown: .*\b404 not\b)",  # the page of a proxy, from Docker 25 on
         Refusal.IMAGE_NOT_FOUND,
         False,
     ),
     (
-        r"unauthorized|authentication required|\bdenied\b|forbidden|" + _HTTP + "40[13]",
+        r"unauthorized|authentication required|\bdenied\b|forbidden|"
+        + _HTTP_STATUS_PREFIX
+        + "40[13]",
         Refusal.IMAGE_DENIED,
         False,
     ),
@@ -122,7 +131,7 @@ def refused(status: int, message: str, *, container_id: str = "") -> Refused:
         return Refused(Refusal.NOT_FOUND if is_own else Refusal.NETWORK_MISSING, text)
     if "is marked for removal" in message:
         return Refused(Refusal.NOT_FOUND, text)
-    return Refused(Refusal.INVALID if status == _BAD_REQUEST else Refusal.OTHER, text)
+    return Refused(Refusal.INVALID if status == _HTTP_BAD_REQUEST else Refusal.OTHER, text)
 
 
 def classify_pull_error(status: int, message: str) -> Refused:
@@ -132,12 +141,14 @@ def classify_pull_error(status: int, message: str) -> Refused:
         status: HTTP status; 0: the message came during the pull.
         message: The engine's message, which often is the registry's.
     """
-    classified = _match_patterns(_PULL_ERROR_PATTERNS, message, _NAME.sub("", message))
-    if status in _DENIED and (classified is None or classified.retryable):
+    classified = _match_patterns(
+        _PULL_ERROR_PATTERNS, message, _IMAGE_NAME_PATTERN.sub("", message)
+    )
+    if status in _HTTP_DENIED_STATUSES and (classified is None or classified.retryable):
         return Refused(Refusal.IMAGE_DENIED, one_line(message))
     if classified is not None:
         return classified
-    kind = Refusal.INVALID if status == _BAD_REQUEST else Refusal.OTHER
+    kind = Refusal.INVALID if status == _HTTP_BAD_REQUEST else Refusal.OTHER
     return Refused(kind, one_line(message))
 
 
@@ -153,12 +164,12 @@ def _match_patterns(
     """Return the refusal of the first pattern found in a message; `searched` replaces its text."""
     for pattern, refusal, retryable in patterns:
         if re.search(pattern, searched or message, re.IGNORECASE):
-            return Refused(refusal, _add_hint(message), retryable)
+            return Refused(refusal, _add_exec_format_hint(message), retryable)
     return None
 
 
-def _add_hint(message: str) -> str:
+def _add_exec_format_hint(message: str) -> str:
     """Return a message on one line, with a hint for "exec format error"."""
     if "exec format error" not in message:
         return one_line(message)
-    return one_line(f"{message} ({_FORMAT_HINT})")
+    return one_line(f"{message} ({_EXEC_FORMAT_HINT})")

@@ -13,7 +13,7 @@ from dray.node.runtime.interface import Container, ContainerState, RuntimeEvent,
 __all__ = ["KEPT_MAX", "InspectCache"]
 
 KEPT_MAX: Final = 1_024  # containers, twice as many as a node has addresses for
-_EVENTS_MAX: Final = 4_096  # more than come during one request
+_EVENT_HISTORY_MAX: Final = 4_096  # more than come during one request
 
 
 class InspectCache:
@@ -22,9 +22,9 @@ class InspectCache:
     def __init__(self) -> None:
         """Make an empty cache."""
         self._entries: OrderedDict[str, tuple[float, Container]] = OrderedDict()
-        self._events: deque[tuple[int, RuntimeEvent]] = deque(maxlen=_EVENTS_MAX)
+        self._events: deque[tuple[int, RuntimeEvent]] = deque(maxlen=_EVENT_HISTORY_MAX)
         self._number = 0
-        self._valid_from = 0  # before this number events may have been missed
+        self._valid_from_sequence = 0  # before this number events may have been missed
 
     def asked(self) -> int:
         """Return a number for a request that is about to be sent, to be passed to `answered`."""
@@ -39,7 +39,7 @@ class InspectCache:
             container: The answer.
         """
         oldest = self._events[0][0] if self._events else self._number
-        if asked < self._valid_from or asked < oldest - 1:
+        if asked < self._valid_from_sequence or asked < oldest - 1:
             return
         for number, event in reversed(self._events):
             if number <= asked:
@@ -55,14 +55,14 @@ class InspectCache:
         """Invalidate the cached result for an event's container."""
         self._number += 1
         self._events.append((self._number, event))
-        kept = self._entries.get(event.container_id)
-        if kept is not None and _invalidates(event, kept[1]):
+        cached = self._entries.get(event.container_id)
+        if cached is not None and _invalidates(event, cached[1]):
             del self._entries[event.container_id]
 
     def deaf(self) -> None:
         """Drop all results: events may have been missed, or will be from now on."""
         self._number += 1
-        self._valid_from = self._number
+        self._valid_from_sequence = self._number
         self._entries.clear()
 
     def recent(self, container_id: str, since_s: float) -> Container | None:

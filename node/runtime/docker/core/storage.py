@@ -15,7 +15,7 @@ from dray.views import StorageAnswer, StoredImage, StoredVolume
 __all__ = ["storage_from"]
 
 USERS_MAX: Final = 10  # of one volume
-_NO_NAME: Final = "<none>"
+_UNTAGGED_NAME: Final = "<none>"
 
 
 def storage_from(
@@ -38,7 +38,7 @@ def storage_from(
         counts[container.get("ImageID") or ""] += 1
         for mount in container.get("Mounts") or ():
             if mount.get("Type") == "volume":
-                users[mount.get("Name") or ""].append(_user_name(container))
+                users[mount.get("Name") or ""].append(_container_display_name(container))
     shared = {image["Id"]: image.get("SharedSize", -1) for image in usage.get("Images") or ()}
     sizes = {
         volume["Name"]: (volume.get("UsageData") or {}).get("Size", -1)
@@ -49,8 +49,8 @@ def storage_from(
         tuple(
             StoredImage(
                 image["Id"],
-                _real_names(image.get("RepoTags")),
-                _real_names(image.get("RepoDigests")),
+                _drop_untagged_names(image.get("RepoTags")),
+                _drop_untagged_names(image.get("RepoDigests")),
                 int(image.get("Size") or 0),
                 _size_or_none(shared.get(image["Id"], -1)),
                 float(image.get("Created") or 0),
@@ -59,13 +59,14 @@ def storage_from(
             for image in images
         ),
         tuple(
-            _volume(volume, sizes, users[volume["Name"]]) for volume in with_added_labels(volumes)
+            _to_stored_volume(volume, sizes, users[volume["Name"]])
+            for volume in with_added_labels(volumes)
         ),
         None if "BuildCache" not in usage else sum(int(entry["Size"]) for entry in cache or ()),
     )
 
 
-def _volume(data: Answer, sizes: Mapping[str, int], users: list[str]) -> StoredVolume:
+def _to_stored_volume(data: Answer, sizes: Mapping[str, int], users: list[str]) -> StoredVolume:
     volume = volume_from_list(data)
     labels = dict(volume.labels)
     return StoredVolume(
@@ -79,7 +80,7 @@ def _volume(data: Answer, sizes: Mapping[str, int], users: list[str]) -> StoredV
     )
 
 
-def _user_name(container: Answer) -> str:
+def _container_display_name(container: Answer) -> str:
     """Return the slot of a task's container, or the name of any other one."""
     labels = container.get("Labels") or {}
     if project := labels.get(LABEL_PROJECT):
@@ -87,8 +88,8 @@ def _user_name(container: Answer) -> str:
     return str((container.get("Names") or ("",))[0]).removeprefix("/")
 
 
-def _real_names(names: Iterable[str] | None) -> tuple[str, ...]:
-    return tuple(sorted(name for name in names or () if _NO_NAME not in name))
+def _drop_untagged_names(names: Iterable[str] | None) -> tuple[str, ...]:
+    return tuple(sorted(name for name in names or () if _UNTAGGED_NAME not in name))
 
 
 def _size_or_none(size: int) -> int | None:
