@@ -52,10 +52,10 @@ class Former:
         name: Its name.
         cluster_id: Its cluster; empty: none.
         schedulers: Of the cluster.
-        tls: How the daemon proves itself to them; None: it has no certificate.
+        tls: How the daemon authenticates to them; None: it has no certificate.
         is_insecure: Whether the daemon talks to them without TLS.
-        data: Folder of the daemon's files.
-        run: Its folder in memory.
+        data: The daemon's data directory.
+        run: Its run directory, on tmpfs.
         engine: Socket of the Docker Engine.
     """
 
@@ -120,7 +120,7 @@ async def clean_up(former: Former, *, remove_volumes: bool = False) -> Remains:
 
     Raises:
         FailedPrecondition: A daemon runs, or a container that is not the cluster's is in the way.
-        DrayError: Docker or a tool of the machine failed.
+        DrayError: Docker or a tool on the host failed.
     """
     lock = await asyncio.to_thread(_lock_data_directory, former.data)
     runtime = DockerRuntime(former.engine)
@@ -151,7 +151,7 @@ def _lock_data_directory(directory: Path) -> int:
         return lock_directory(directory)
     except FailedPrecondition as error:
         raise FailedPrecondition(
-            f"a node daemon is still running on this machine: {error.message}",
+            f"a node daemon is still running on this host: {error.message}",
             hint="stop it, then run the command again",
         ) from error
 
@@ -160,7 +160,7 @@ async def end_containers(runtime: Runtime, cluster_id: ClusterId, disk: Disk) ->
     """Stop all containers of a cluster as its daemon would, remove them, and return the number.
 
     Raises:
-        DrayError: The engine does not answer, or a process does not end.
+        DrayError: The engine does not respond, or a process does not exit.
     """
     assigned = await asyncio.to_thread(disk.read_assignment)
 

@@ -83,7 +83,7 @@ class CloneCheck:
         here: This host.
         gossip_port: The node's gossip port.
         ask_leader: Returns the address of another host that runs as this node; empty: there is
-            none; None: no leader answers.
+            none; None: no leader responds.
         clock: The clocks.
         log: The log.
     """

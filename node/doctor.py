@@ -73,7 +73,7 @@ async def diagnose(settings: NodeSettings, out: TextIO) -> int:
 
     Raises:
         FailedPrecondition: The node has no network yet.
-        DrayError: The machine cannot be looked at.
+        DrayError: The host cannot be inspected.
     """
     config = await asyncio.to_thread(Disk(settings.data_dir).read_network)
     access = await asyncio.to_thread(
@@ -85,7 +85,7 @@ async def diagnose(settings: NodeSettings, out: TextIO) -> int:
             print(f"problem  {problem}\nrepair   {repair}", file=out)
         raise FailedPrecondition(
             f"the node in {settings.data_dir} has no network yet",
-            hint="name its folder with --data, or run `dray node run` first",
+            hint="name its data directory with --data, or run `dray node run` first",
         )
     engine = EngineNetworks(Path(settings.docker_host.removeprefix("unix://")))
     try:
@@ -108,7 +108,7 @@ async def check_host(config: NetworkConfig, engine: EngineNetworks) -> Examinati
     """Examine the host without changing anything.
 
     Raises:
-        DrayError: A tool is missing, or the process may not look.
+        DrayError: A tool is missing, or the process lacks permission.
     """
     firewall = Firewall()
     chains = await asyncio.to_thread(firewall.chain_names)

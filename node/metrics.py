@@ -73,15 +73,13 @@ class NodeMetrics(Collector):
         )
         connected.add_metric([], float(self._is_connected()))
         yield connected
-        faults = GaugeMetricFamily(
-            "dray_node_fault", "What is wrong with the node.", labels=["kind"]
-        )
+        faults = GaugeMetricFamily("dray_node_fault", "Active faults of the node.", labels=["kind"])
         for fault in self._get_faults():
             faults.add_metric([fault.kind.name.lower()], 1.0)
         yield faults
         yield from _usage_metrics(self._get_node_usage())
         restarts = CounterMetricFamily(
-            "dray_node_loop_restarts", "Starts of a loop after a failure.", labels=["loop"]
+            "dray_node_loop_restarts", "Restarts of a daemon loop after a failure.", labels=["loop"]
         )
         for loop in self._get_loop_statuses():
             restarts.add_metric([loop.name], float(loop.restarts))
@@ -89,7 +87,7 @@ class NodeMetrics(Collector):
         yield from self._gossip()
         dns_queries = CounterMetricFamily(
             "dray_node_dns",
-            "What the name server has done with queries since its process started.",
+            "DNS server counters since its process started.",
             labels=["what"],
         )
         for what, count in dataclasses.asdict(self._get_dns_counts()).items():
@@ -100,7 +98,7 @@ class NodeMetrics(Collector):
     def _gossip(self) -> Iterator[Metric]:
         counted = CounterMetricFamily(
             "dray_node_gossip",
-            "What gossip has counted: probes, suspicions, refutations, false alarms …",
+            "Gossip counters: probes, suspicions, refutations, false alarms …",
             labels=["what"],
         )
         for what, count in sorted(self._get_gossip_counters().items()):
@@ -115,7 +113,7 @@ class NodeMetrics(Collector):
         yield members
         late = GaugeMetricFamily(
             "dray_node_gossip_lateness_seconds",
-            "How late gossip's event loop ran at worst in the last minute.",
+            "Maximum lag of the gossip event loop in the last minute.",
         )
         late.add_metric([], self._get_gossip_lag_s())
         yield late
@@ -131,7 +129,7 @@ def _task_metrics(states: tuple[TaskState, ...]) -> Iterator[Metric]:
     yield tasks
     restarts = GaugeMetricFamily(
         "dray_node_task_restarts",
-        "Attempts that ended by themselves within the restart window.",
+        "Container exits within the restart window.",
         labels=["project", "service", "slot"],
     )
     for task in states:
@@ -146,11 +144,11 @@ def _usage_metrics(usage: NodeUsage) -> Iterator[Metric]:
     for name, text, value in (
         ("cpu_cores", "CPUs in use.", usage.cpu_millis / 1000),
         ("memory_bytes", "Memory in use.", usage.memory_bytes),
-        ("disk_bytes", "Bytes in use where Docker's data is.", usage.disk_bytes),
-        ("cpu_pressure_ratio", "Share of time that waits for a CPU.", usage.cpu_pressure_millis),
-        ("memory_pressure_ratio", "Share of time that waits for memory.",
+        ("disk_bytes", "Bytes in use on Docker's data disk.", usage.disk_bytes),
+        ("cpu_pressure_ratio", "Share of time stalled on CPU.", usage.cpu_pressure_millis),
+        ("memory_pressure_ratio", "Share of time stalled on memory.",
          usage.memory_pressure_millis),
-        ("io_pressure_ratio", "Share of time that waits for disks.", usage.io_pressure_millis),
+        ("io_pressure_ratio", "Share of time stalled on I/O.", usage.io_pressure_millis),
     ):  # fmt: skip
         gauge = GaugeMetricFamily(f"dray_node_{name}", text)
         gauge.add_metric([], value / 1000 if name.endswith("_ratio") else float(value))
@@ -161,16 +159,16 @@ def _ingress_metrics(route_counts: Iterable[RouteRequests]) -> Iterator[Metric]:
     """Yield the ingress proxy's request metrics, by route."""
     names = ["project", "service", "url"]
     requests = CounterMetricFamily(
-        "dray_node_ingress_requests", "Requests that the node's proxy has answered.", labels=names
+        "dray_node_ingress_requests", "Requests that the node's proxy has served.", labels=names
     )
     errors = CounterMetricFamily(
         "dray_node_ingress_errors",
-        "Requests to the node's proxy that were answered with a status of 5xx.",
+        "Requests to the node's proxy that got a 5xx response.",
         labels=names,
     )
     durations = HistogramMetricFamily(
         "dray_node_ingress_duration_seconds",
-        "Requests that the node's proxy has answered, by how long they took.",
+        "Requests that the node's proxy has served, by duration.",
         labels=names,
     )
     failed: Counter[tuple[str, str, str]] = Counter()

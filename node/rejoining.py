@@ -41,11 +41,9 @@ async def rejoin(message: Rejoin, *, run_dir: Path, log: Logger) -> None:
     try:
         await asyncio.to_thread(_start_join, message, run_dir / "join.token")
     except (OSError, subprocess.SubprocessError, DrayError) as error:
-        log.error("this machine cannot join its cluster again", error=str(error))
+        log.error("this node cannot rejoin its cluster", error=str(error))
     else:
-        log.info(
-            "the cluster now uses certificates: joining it again", address=str(message.scheduler)
-        )
+        log.info("the cluster now uses certificates: rejoining it", address=str(message.scheduler))
 
 
 def _start_join(message: Rejoin, token: Path) -> None:

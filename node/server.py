@@ -480,7 +480,7 @@ class _Node:
 
     async def _stop_containers(self, stop: HostShutdown) -> None:
         """Stop all containers gracefully; they start again after the host boots."""
-        self._base.log.info("the machine goes down: stopping its containers", reason=stop.name)
+        self._base.log.info("the host is shutting down: stopping its containers", reason=stop.name)
         self.is_ending_containers = True
         try:
             async with extend_stop_timeout():

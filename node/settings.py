@@ -36,7 +36,7 @@ def _validate_node_name(name: str) -> str:
 
 
 class NodeSettings(DaemonSettings):
-    """Run the node daemon: it keeps this machine's share of the cluster running."""
+    """Run the node daemon: it runs the containers that are assigned to this node."""
 
     program: ClassVar[str] = "node"
 
@@ -53,8 +53,8 @@ class NodeSettings(DaemonSettings):
     )
     data_dir: Annotated[FilePath, Flag("--data", "DIR")] = Field(
         Path("/var/lib/dray/node"),
-        description="Folder for what must survive a restart: identity, assignment, gossip key. "
-        "Without it this machine becomes a new node.",
+        description="Directory for persistent state: identity, assignment, gossip key. "
+        "If it is lost, this host becomes a new node.",
     )
     labels: Labels = Field(
         (), description="Label for placement, K=V; repeat the flag for more. At most 100."
@@ -62,40 +62,40 @@ class NodeSettings(DaemonSettings):
     docker_host: str = Field(
         "unix:///run/docker.sock",
         pattern=r"^unix:///.+$",
-        description="Socket of the Docker Engine that runs the containers, on this machine.",
+        description="Socket of the Docker Engine that runs the containers, on this host.",
     )
     gossip_port: int = Field(
         GOSSIP_PORT,
         ge=1,
         le=65_535,
         description="UDP and TCP port of gossip, on the advertised address; the same on all nodes. "
-        "Open it between nodes, and to nobody else.",
+        "Open it between nodes, and to no other hosts.",
     )
     restart_wait_s: DurationS = Field(
         10.0,
         ge=0.0,
         le=600.0,
-        description="How long the daemon waits for a leader after its start, before it starts what "
-        "ran last from disk. Danger: with a shorter time it may start tasks that run "
+        description="How long the daemon waits for a leader after its start, before it starts the "
+        "tasks stored on disk. Danger: with a shorter time it may start tasks that run "
         "elsewhere by now.",
     )
     run_dir: FilePath = Field(
         Path("/run/dray"),
-        description="Folder for secrets, in memory, so that they are never written to a disk. "
-        "Danger: in a folder on a disk they remain there after a power cut.",
+        description="Directory for secrets, in memory, so that they are never written to a disk. "
+        "Danger: in a directory on a disk they remain there after a power cut.",
     )
     reserve_cpu_millis: int | None = Field(
         None,
         ge=0,
         le=1_000_000,
         description=(
-            "Thousandths of a CPU that tasks never get; by default 2 % of the machine. With "
+            "Thousandths of a CPU that tasks never get; by default 2 % of the host. With "
             "less, tasks can slow down the daemon and Docker."
         ),
     )
     reserve_memory: SizeBytes | None = Field(
         None,
-        description="Memory that tasks never get, such as 512MiB; by default 5 % of the machine. "
+        description="Memory that tasks never get, such as 512MiB; by default 5 % of the host. "
         "With less, the daemon and Docker can run out of memory.",
     )
     drain_on_stop_s: DurationS = Field(
@@ -103,12 +103,12 @@ class NodeSettings(DaemonSettings):
         ge=0.0,
         le=3_600.0,
         description="How long tasks get to move away when the daemon is stopped. 0 keeps them "
-        "running for the next daemon; a longer time suits machines that are switched "
+        "running for the next daemon; a longer time suits hosts that are switched "
         "off. Above 50 s, set TimeoutStopSec of the unit to 40 s more than this.",
     )
     filter_every_packet: bool = Field(
         False,
-        description="Has no effect: every packet between containers passes this machine's "
+        description="Has no effect: every packet between containers passes this host's "
         "firewall. Accepted because unit files may name it.",
     )
     metrics_listen: AddressAndPort = Field(
@@ -122,5 +122,5 @@ class NodeSettings(DaemonSettings):
         if not is_ip(self.advertise):
             raise relation_error(("advertise",), f"{self.advertise!r} is not an IP address")
         if ipaddress.ip_address(self.advertise).is_unspecified:
-            raise relation_error(("advertise",), f"nobody can connect to {self.advertise}")
+            raise relation_error(("advertise",), f"other nodes cannot connect to {self.advertise}")
         return self

@@ -204,7 +204,7 @@ class Agent:
             self._outage_monitor.note_reboot()
         await self.singletons.load()
         for problem in disk.take_problems():
-            self._parts.log.warning("unreadable file set aside", error=problem)
+            self._parts.log.warning("unreadable file quarantined", error=problem)
 
     def join(self, cluster_id: ClusterId) -> None:
         """Set the cluster that the node belongs to."""
@@ -352,7 +352,7 @@ class Agent:
                 dependencies, state.slot.project, self.tasks.by_service()
             )
             if self._is_shutting_down:
-                reason = "waits for the machine to restart"
+                reason = "waits for the node to reboot"
             if not reason:
                 return
             self.tasks.note(task_id, reason)

@@ -76,7 +76,7 @@ class ScaleToZero:
             try:
                 await self._poll_connections(candidates)
             except DrayError as error:
-                self._log.warning("connections are not watched", error=str(error))
+                self._log.warning("cannot watch connections", error=str(error))
                 await self._clock.sleep(POLL_INTERVAL_S)
             await self._clock.sleep(
                 ASLEEP_POLL_INTERVAL_S if self._blocked_task_ids else POLL_INTERVAL_S
@@ -109,7 +109,7 @@ class ScaleToZero:
             try:
                 await self._sleep_or_wake_task(state)
             except DrayError as error:  # its container has just ended; the others go on
-                self._log.debug("connections not counted", task=task.task_id, error=str(error))
+                self._log.debug("cannot count connections", task=task.task_id, error=str(error))
         await self._sync_watched_addresses(candidates)
 
     async def _sync_watched_addresses(self, candidates: list[TaskState]) -> None:

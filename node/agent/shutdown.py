@@ -37,7 +37,7 @@ async def end_all(tasks: TaskTable, entry_of: Entries, wake: Callable[[TaskId], 
         wake: Has a task's runner read its state again.
 
     Raises:
-        DeadlineExceeded: Some do not end: Docker does not answer.
+        DeadlineExceeded: Some do not stop: Docker does not respond.
         DrayError: The states cannot be stored.
     """
     while remaining := _list_tasks_with_container(tasks):
@@ -51,7 +51,9 @@ async def end_all(tasks: TaskTable, entry_of: Entries, wake: Callable[[TaskId], 
                         wake(task_id)
                     await tasks.changed.wait(tasks.changed.number)
         except TimeoutError:
-            raise DeadlineExceeded(f"{len(remaining)} containers have not ended") from None
+            raise DeadlineExceeded(
+                f"{len(remaining)} containers did not stop before the timeout"
+            ) from None
     await tasks.wait_flushed()
 
 
@@ -67,7 +69,7 @@ async def stop_without_agent(
         entry_of: Returns the specification of a task.
 
     Raises:
-        DrayError: The engine does not answer, or a process does not end.
+        DrayError: The engine does not respond, or a process does not exit.
     """
     states: dict[TaskId, TaskState] = {}
     for container in containers:

@@ -69,10 +69,10 @@ class Singletons:
 
         Args:
             tasks: The tasks of the node.
-            guard: Ends them in time.
-            work: Returns what a task runs.
+            guard: Kills them when their leases expire.
+            work: Returns the spec of a task's newest attempt.
             clock: Its clocks.
-            log: Gets a line when the guard cannot be told something.
+            log: Gets a warning when the guard cannot be updated.
         """
         self._tasks = tasks
         self._guard = guard
@@ -153,7 +153,7 @@ class Singletons:
         other_s = 0.0 if claim is None else claim.other_until_s - self._clock.boottime_s()
         if other_s > 0:
             return f"waits: another task of this singleton may still run for {other_s:.0f} s"
-        return "waits for the leader's permission, because only one task of a singleton may run"
+        return "waits for a lease from the leader: only one task of a singleton may run"
 
     def _lease_remaining_s(self, task_id: TaskId) -> float:
         claim = self._leases.claims.get(task_id)
@@ -220,7 +220,7 @@ class Singletons:
             try:
                 await asyncio.to_thread(self._guard.write, tuple(self._guarded_tasks.values()))
             except DrayError as error:  # it keeps the old deadlines, so tasks stop sooner
-                self._log.warning("cannot reach the guard of singletons", error=str(error))
+                self._log.warning("cannot update the singleton guard", error=str(error))
                 return False
             return True
 

@@ -20,15 +20,15 @@ def certificate_problems(
 
     Args:
         files: The certificate; None: the node has none.
-        schedulers: Whom the node connects to.
-        now_unix_s: The machine's clock.
+        schedulers: The schedulers that the node connects to.
+        now_unix_s: The host's clock.
     """
     if files is None:
         return ()
     try:
         tls = files.read()
     except FailedPrecondition as error:
-        return ((error.message, "put the file back, or join again: `dray join ADDRESS --token …`"),)
+        return ((error.message, "restore the file, or join again: `dray join ADDRESS --token …`"),)
     validity, is_issued = validity_of(tls.cert), bool(tls.server_name)
     handshake = probe_schedulers(schedulers, files)
     diagnosis = diagnose_tls_failure(validity, handshake, now_unix_s, is_issued=is_issued)
@@ -37,7 +37,7 @@ def certificate_problems(
     if is_expiring_soon(validity, now_unix_s):
         reason = "the log says why it was not renewed: journalctl -u dray-node"
         repair = (
-            reason if is_issued else "replace it in time; the daemon loads the new one by itself"
+            reason if is_issued else "replace it before then; the daemon reloads it automatically"
         )
-        return ((f"this machine's certificate expires on {date(validity.ends_unix_s)}", repair),)
+        return ((f"this node's certificate expires on {date(validity.ends_unix_s)}", repair),)
     return ()

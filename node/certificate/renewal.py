@@ -164,7 +164,7 @@ class Renewal:
             remaining = days(validity.ends_unix_s - now_unix_s)
             reason = f", and could not be renewed: {self._last_error}" if self._last_error else ""
             text = (
-                f"this machine's certificate expires in {remaining}, "
+                f"this node's certificate expires in {remaining}, "
                 f"on {date(validity.ends_unix_s)}{reason}"
             )
             faults[FaultKind.CERTIFICATE] = text

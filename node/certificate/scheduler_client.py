@@ -62,7 +62,7 @@ class SchedulerCertificateClient:
         async with Client(self._list_schedulers(), tls=tls, limits=limits, rng=self._rng) as client:
             reply = await client.renew_certificate(certificate_request(key))
         if not is_issued_for(reply.certificate, key, reply.authorities):
-            raise PeerMisbehaved("the new certificate does not match its key or authority")
+            raise PeerMisbehaved("the new certificate does not match its key or CA")
         return Tls(reply.certificate, key_pem(key), reply.authorities, tls.server_name)
 
     async def shown(self) -> HandshakeResult | None:

@@ -23,7 +23,9 @@ from dray.node.systemd_scope import wrap_in_systemd_scope
 
 __all__ = ["Guard", "GuardedTask"]
 
-SCOPE_DESCRIPTION: Final = "dray: ends singletons in time, also while the node daemon is away"
+SCOPE_DESCRIPTION: Final = (
+    "dray: stops singletons whose lease expires, even if the node daemon is down"
+)
 START_TIMEOUT_S: Final = 10.0
 
 
@@ -127,4 +129,4 @@ class Guard:
                     candidate, check=True, stdin=subprocess.DEVNULL, timeout=START_TIMEOUT_S
                 )
                 return
-        raise Unavailable("the guard of singletons does not start", retryable=True)
+        raise Unavailable("cannot start the singleton guard", retryable=True)

@@ -19,7 +19,7 @@ async def report_engine_changes(
     """Open a new stream after each change, until cancelled: only its Hello describes the engine.
 
     Args:
-        engine: Returns the engine as last seen; None: it has not answered yet.
+        engine: Returns the engine as last seen; None: it has not responded yet.
         reconnect: Opens a new stream.
         clock: Measures time.
     """

@@ -1,7 +1,7 @@
 """Discovers the host's NVIDIA GPUs and the ids by which Docker assigns them to containers.
 
 `nvidia-smi` is asked, which also knows their memory; without it the driver's files in /proc are
-read. On a machine without the driver this costs two file system accesses.
+read. On a host without the driver this costs two file system accesses.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ class NvidiaGpus:
                     continue
                 status = await process.wait()
         except TimeoutError:
-            return GpuReading(problem=f"{tool} does not answer: look for driver errors in dmesg")
+            return GpuReading(problem=f"{tool} timed out: check for driver errors in dmesg")
         finally:
             if process.returncode is None:
                 process.kill()
@@ -116,7 +116,7 @@ class NvidiaGpus:
         text = output.decode(errors="replace")
         if status != 0:
             words = " ".join(text.split())[:200]
-            return GpuReading(problem=f"{tool} ended with exit code {status}: {words}")
+            return GpuReading(problem=f"{tool} failed with exit code {status}: {words}")
         return GpuReading(gpus_from_smi(text))
 
 

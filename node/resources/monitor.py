@@ -78,9 +78,9 @@ class HostMonitor:
             containers: Returns the containers of running tasks.
             faults: Gets the faults.
             clock: Measures time.
-            data_folder: The node's data folder, whose disk is watched too.
+            data_folder: The node's data directory, whose disk is watched too.
             reserve: Reserved for the system: thousandths of a CPU and bytes of memory; None: a
-                share of the machine.
+                share of the host.
             tasks_max: Tasks that the node has addresses for.
             gpus: Finds GPUs; None: they are not looked for.
             log: Gets warnings.
@@ -253,7 +253,10 @@ class HostMonitor:
             self._gpus = await source.read()
             if self._gpus.problem != problem and self._log is not None:
                 problem = self._gpus.problem
-                self._log.warning("gpus", error=problem or "none any more")
+                if problem:
+                    self._log.warning("GPU discovery failed", error=problem)
+                else:
+                    self._log.info("GPU discovery recovered")
             await self._clock.sleep(GPUS_EVERY_S)
 
     async def _watch_engine(self) -> None:
@@ -282,7 +285,7 @@ class HostMonitor:
         return False
 
     def _report_engine_down(self, cause: str) -> None:
-        text = f"the Docker Engine does not answer ({cause}); containers keep running"
+        text = f"the Docker Engine does not respond ({cause}); containers keep running"
         self._faults.tell("engine", {FaultKind.DOCKER_AWAY: text})
 
     async def _watch_loop_lag(self) -> None:
@@ -294,7 +297,7 @@ class HostMonitor:
             late_s = now_s - before_s - LAG_CHECK_INTERVAL_S
             if late_s > LAG_THRESHOLD_S:
                 clear_at_s = now_s + LAG_FAULT_TTL_S
-                text = f"the daemon's event loop was {late_s:.1f} s late: the machine is overloaded"
+                text = f"the daemon's event loop was {late_s:.1f} s late: the node is overloaded"
                 self._faults.tell("lateness", {FaultKind.DAEMON_LATE: text})
             elif now_s >= clear_at_s:
                 self._faults.tell("lateness", {})

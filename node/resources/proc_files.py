@@ -42,7 +42,7 @@ def read_host_counters(engine_data: str, at_s: float) -> HostReading:
     """Read the host's counters. Blocks for about a millisecond.
 
     Args:
-        engine_data: Folder of Docker's data; empty: not known, the root file system is read.
+        engine_data: Docker's data directory; empty: not known, the root file system is read.
         at_s: Now, monotonic.
     """
     memory, times = psutil.virtual_memory(), psutil.cpu_times()

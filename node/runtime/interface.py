@@ -6,7 +6,7 @@ attempt comes next.
 
 There are two kinds of failure. A refusal that concerns one container (no such image, address taken,
 command not found) is a returned `Refused`, which ends the attempt. When the engine itself does not
-answer, methods raise `Unavailable`: a fault of the node, while containers may keep running.
+respond, methods raise `Unavailable`: a fault of the node, while containers may keep running.
 """
 
 from __future__ import annotations
@@ -256,7 +256,7 @@ class Created:
 
     Attributes:
         container_id: Docker's id.
-        dropped: Settings that the container lacks because this machine does not support them, by
+        dropped: Settings that the container lacks because this host does not support them, by
             their names in a Compose file.
     """
 
@@ -395,12 +395,12 @@ class EngineInfo:
         version: Version of Docker.
         os: "linux".
         architecture: As in image platforms: "amd64", "arm64".
-        data_root: Folder of its data on the node.
+        data_root: Its data directory on the node.
         live_restore: Whether containers outlive the engine's daemon.
         cgroup_version: 1 or 2.
         cpus: CPUs for containers; 0: not known.
-        unlimited: Resources that cannot be limited on this machine: "memory", "swap" …
-        images_in_containerd: Whether images are in the folder of a separate containerd, outside
+        unlimited: Resources that cannot be limited on this host: "memory", "swap" …
+        images_in_containerd: Whether images are in the directory of a separate containerd, outside
             `data_root`.
         labels: Its own labels (`labels` in daemon.json).
     """
@@ -527,7 +527,7 @@ class Runtime(Protocol):
     Methods may run at the same time; the adapter bounds how many do.
 
     Every method raises `Unavailable` when the engine cannot be reached and `DeadlineExceeded` when
-    it does not answer in time. The engine may have carried out the request all the same: inspect
+    it does not respond in time. The engine may have executed the request all the same: inspect
     before repeating it.
     """
 
@@ -549,7 +549,7 @@ class Runtime(Protocol):
         """Make an image available on the node, according to its pull policy.
 
         Equal pulls at the same time are one (single flight). `progress` is first called when the
-        pull begins, before the registry has answered.
+        pull begins, before the registry has responded.
         """
         ...
 
@@ -617,7 +617,7 @@ class Runtime(Protocol):
 
         Args:
             container_id: Its id or name.
-            seen_within_s: Accept a cached answer up to this age, if no event has come since.
+            seen_within_s: Accept a cached result up to this age, if no event has come since.
         """
         ...
 
@@ -685,7 +685,7 @@ class Runtime(Protocol):
         """Read a path of the container as a tar stream in chunks of at most 64 KiB.
 
         A symbolic link is read as such; with `follow_link` its target is, under the target's name.
-        Links below a folder stay links.
+        Links below a directory stay links.
 
         Raises:
             NotFound: The container or the path does not exist.
@@ -698,7 +698,7 @@ class Runtime(Protocol):
         """Unpack a tar stream into a directory of the container.
 
         Raises:
-            NotFound: The container or the folder does not exist.
+            NotFound: The container or the directory does not exist.
             InvalidRequest: The stream is not a tar archive. Files before the fault were unpacked.
             FailedPrecondition: A directory would replace a file or the reverse, or the target is
                 read-only.

@@ -226,7 +226,7 @@ async def _run_worker(
             *_WORKER_COMMAND, *arguments, stdin=pipe, stdout=pipe, stderr=pipe
         )
     except OSError as error:
-        raise FailedPrecondition(f"cannot start the process that copies: {error}") from error
+        raise FailedPrecondition(f"cannot start the volume copy process: {error}") from error
     assert process.stdin is not None
     try:
         yield process
@@ -244,7 +244,7 @@ async def _run_worker(
             code, message = json.loads(last_line)
         except ValueError:
             cause = last_line[:300] or f"exit status {process.returncode}"
-            raise FailedPrecondition(f"the process that copies has failed: {cause}") from None
+            raise FailedPrecondition(f"the volume copy process failed: {cause}") from None
         raise DrayError(message, code=ErrorCode(code))
 
 

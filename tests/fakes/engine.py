@@ -310,9 +310,9 @@ class FakeEngine:
     def check_reach(self) -> None:
         """Raise the error of an engine that is unreachable or silent."""
         if self._reach is _Reach.AWAY:
-            raise Unavailable("no Docker Engine answers")
+            raise Unavailable("cannot connect to the Docker Engine")
         if self._reach is _Reach.SILENT:
-            raise DeadlineExceeded("the Docker Engine does not answer")
+            raise DeadlineExceeded("the Docker Engine does not respond")
 
     def next_refusal(self, call: Call) -> Refused | None:
         """Return the next scripted refusal for a call, if there is one."""

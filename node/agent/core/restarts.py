@@ -85,7 +85,7 @@ def decide_restart(
     if policy.attempts_max is not None and ends > min(policy.attempts_max, EXITS_KEPT_MAX - 1):
         within = f" within {policy.window_s:g} s" if policy.window_s > 0 else ""
         count = "once" if policy.attempts_max == 1 else f"{policy.attempts_max} times"
-        return GiveUp(f"it was restarted {count}{within}, the limit of its policy")
+        return GiveUp(f"it was restarted {count}{within}, the limit of its restart policy")
     return RestartIn(_compute_backoff_s(policy, state, failures))
 
 

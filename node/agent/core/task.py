@@ -15,7 +15,7 @@ Rules
 - A container that may run goes through STOPPING before its attempt ends, so that no task ever has
   two running containers. Before a refusal ends an attempt, its runner stops what runs of it.
 - An error that Docker reports for this container ends the attempt, with Docker's message as the
-  reason. While Docker does not answer, nothing ends: the step is repeated.
+  reason. While Docker does not respond, nothing ends: the step is repeated.
 """
 
 from __future__ import annotations
@@ -133,7 +133,7 @@ class ContainerCreated:
         container_id: Docker's id.
         address: Its IPv4 address; empty without one.
         address6: Its IPv6 address; empty without one.
-        remark: Settings that the machine does not support; empty: none.
+        remark: Settings that the node does not support; empty: none.
     """
 
     container_id: str
@@ -236,7 +236,7 @@ class StepRefused:
 
 @dataclass(frozen=True, slots=True)
 class StepFailed:
-    """The step could not be carried out (Docker unreachable …), through no fault of the task."""
+    """The step could not be executed (Docker unreachable …), through no fault of the task."""
 
     reason: str
 
@@ -314,7 +314,7 @@ class TaskState:
         address: IPv4 address; empty without one.
         address6: IPv6 address; empty without one.
         exit_code: Exit status, once it ended by itself.
-        reason: Why it is in this state, for people; may be empty.
+        reason: Why it is in this state, for users; may be empty.
         since_unix_s: When it entered the state.
         started_unix_s: When the container started; 0 before that.
         image_digest: What the image was resolved to.
@@ -325,7 +325,7 @@ class TaskState:
         wait_until_at_s: No step before this time, on the monotonic clock.
         next_attempt_unix_s: When the next attempt is due; 0: none is.
         deadline_at_s: When starting has taken too long, monotonic; None: no limit now.
-        remark: Settings that the machine does not support; empty: none.
+        remark: Settings that the node does not support; empty: none.
         restarts_total: How often a container ended by itself and was restarted.
         short_runs_s: Run times of the last containers that exited early; see `crash_loops`.
     """
@@ -412,10 +412,10 @@ class Command:
 
 
 _UNHEALTHY_REASON: Final = "its health check failed"
-_SCALED_TO_ZERO_REASON: Final = "sleeps until somebody connects"
-_REBOOT_REASON: Final = "the machine was restarted"
+_SCALED_TO_ZERO_REASON: Final = "scaled to zero until a client connects"
+_REBOOT_REASON: Final = "the node was rebooted"
 _LEASE_EXPIRED_REASON: Final = (
-    "the leader was out of reach for too long, and a singleton is stopped then"
+    "its singleton lease expired: the leader was unreachable for too long"
 )
 _COMMAND_BY_STATE: Final[Mapping[AttemptState, CommandKind]] = MappingProxyType(
     {
@@ -557,7 +557,7 @@ def _on_host_shutdown(state: TaskState, event: Event, _rules: TaskRules, now: No
 
 def _on_idle(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, BecameIdle)
-    return _enter_stopping(state, StopCause.IDLE, now, "nobody connects to it")
+    return _enter_stopping(state, StopCause.IDLE, now, "it has no connections")
 
 
 def _enter_scaled_to_zero(state: TaskState, now: Now) -> TaskState:
@@ -650,19 +650,19 @@ def _describe_exit(event: ContainerEnded) -> str:
     if event.error:
         return event.error
     if event.exit_code is None:
-        return "it ended with an unknown exit code"
+        return "it exited with an unknown exit code"
     if event.exit_code == KILLED_EXIT_CODE:  # Docker does not always see that it was for memory
-        return "it ended with exit code 137 (signal 9): somebody killed it, or it ran out of memory"
+        return "it failed with exit code 137 (signal 9): it was killed, or ran out of memory"
     if event.exit_code > SIGNALLED_EXIT_CODE:
         number = event.exit_code - SIGNALLED_EXIT_CODE
-        return f"it ended with exit code {event.exit_code} (signal {number})"
-    return "" if event.exit_code == 0 else f"it ended with exit code {event.exit_code}"
+        return f"it failed with exit code {event.exit_code} (signal {number})"
+    return "" if event.exit_code == 0 else f"it failed with exit code {event.exit_code}"
 
 
 def _on_container_gone(state: TaskState, event: Event, rules: TaskRules, now: Now) -> TaskState:
     assert isinstance(event, ContainerGone)
     gone = replace(state, container_id="")
-    reason = "its container was removed by somebody else"
+    reason = "its container was removed outside dray"
     if event.is_reboot:
         reason = _REBOOT_REASON
     return _end_attempt(gone, _Attempt.FAILED, reason, rules, now, is_own=not event.is_reboot)
@@ -702,7 +702,7 @@ def _on_step_refused(state: TaskState, event: Event, rules: TaskRules, now: Now)
 
 
 def _on_step_failed(state: TaskState, event: Event, _rules: TaskRules, now: Now) -> TaskState:
-    """Repeat the step; the start deadline is extended while the engine does not answer."""
+    """Repeat the step; the start deadline is extended while the engine does not respond."""
     assert isinstance(event, StepFailed | StepRefused)
     reason = event.reason if isinstance(event, StepFailed) else event.refused.message
     has_deadline = state.deadline_at_s is not None

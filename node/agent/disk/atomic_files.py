@@ -25,8 +25,8 @@ def make_directory(path: Path, mode: int = 0o700) -> None:
         path.mkdir(mode=mode, parents=True, exist_ok=True)
     except OSError as error:
         raise FailedPrecondition(
-            f"cannot create the folder {path}: {error.strerror}",
-            hint="choose a folder that the daemon may write to (--data)",
+            f"cannot create the directory {path}: {error.strerror}",
+            hint="choose a directory that the daemon may write to (--data)",
         ) from error
 
 
@@ -36,7 +36,7 @@ def lock_directory(path: Path) -> int:
     The kernel releases the lock when the process ends.
 
     Raises:
-        FailedPrecondition: Another daemon holds it, or the folder cannot be written to.
+        FailedPrecondition: Another daemon holds it, or the directory cannot be written to.
     """
     descriptor = -1
     try:
@@ -46,7 +46,7 @@ def lock_directory(path: Path) -> int:
         os.close(descriptor)
         raise FailedPrecondition(
             f"another node daemon uses {path}",
-            hint="stop it first, or give this one its own folder (--data)",
+            hint="stop it first, or give this one its own directory (--data)",
         ) from None
     except OSError as error:
         raise FailedPrecondition(f"cannot lock {path}: {error.strerror}") from error

@@ -285,7 +285,7 @@ def _load_versioned_json(data: bytes, what: str) -> dict[str, Any]:
 def _make_corruption_error(what: str, error: Exception) -> FailedPrecondition:
     return FailedPrecondition(
         f"{what} on the disk cannot be read: {error}",
-        hint="restore the node's data folder, or remove it to join as a new node",
+        hint="restore the node's data directory, or remove it to join as a new node",
     )
 
 

@@ -30,7 +30,7 @@ async def ask_for_original(
     """Query all schedulers concurrently; only the leader responds.
 
     Returns:
-        The other host's IP address; empty: there is none; None: no leader has answered.
+        The other host's IP address; empty: there is none; None: no leader has responded.
     """
     request = node_pb2.CheckIdentityRequest(
         cluster_id=id_bytes(cluster_id), node_id=id_bytes(node_id), boot_id=boot_id

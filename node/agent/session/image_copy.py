@@ -27,11 +27,11 @@ async def stream_peer_image(
 
     Raises:
         NotFound: No node has it, or the leader is of a release that copies none.
-        Unavailable: There is no leader, or the copy broke off.
+        Unavailable: There is no leader, or the copy was interrupted.
     """
     connection, identity = session.connection, session.identity
     if connection is None:
-        raise Unavailable("there is no leader at the moment")
+        raise Unavailable("the node is not connected to a leader")
     request = node_pb2.CopyImageRequest(
         node_id=id_bytes(identity.node_id), life=identity.life, task_id=id_bytes(task_id)
     )

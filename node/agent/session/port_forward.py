@@ -48,7 +48,7 @@ async def _connect_socket(container: Container, port: int) -> socket.socket:
     candidates = list(_LOOPBACK_ADDRESSES)
     if container.ipv4_address:
         candidates.append((socket.AF_INET, container.ipv4_address))
-    problem = "the network of the container cannot be entered"
+    problem = "cannot enter its network namespace"
     for family, address in candidates:
         sock = await _create_socket_in_netns(container, family)
         if sock is None:
@@ -61,7 +61,7 @@ async def _connect_socket(container: Container, port: int) -> socket.socket:
                 await asyncio.get_running_loop().sock_connect(sock, (address, port))
         except (OSError, TimeoutError) as error:
             sock.close()
-            problem = os.strerror(error.errno) if error.errno else "it does not answer"
+            problem = os.strerror(error.errno) if error.errno else "the connection timed out"
         else:
             return sock
     raise FailedPrecondition(

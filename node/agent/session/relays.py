@@ -156,7 +156,9 @@ class Relays:
         except (
             grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError, TimeoutError
         ) as error:  # fmt: skip
-            self._parts.log.debug("relay lost", error=str(error) or "its end was not read")
+            self._parts.log.debug(
+                "relay lost", error=str(error) or "timed out waiting for the close"
+            )
         finally:
             self._count -= 1
             await channel.close(0.0)
@@ -248,7 +250,7 @@ class _Relay:
                 await self._send(usage=to_proto(history, node_pb2.UsageHistory))
             case _:
                 raise Unimplemented(
-                    "this node's version of dray does not know this request",
+                    "this node's version of dray does not support this request",
                     hint="upgrade the node",
                 )
 
@@ -409,7 +411,7 @@ class _Relay:
         state = self._find_running_task(port_target.target)
         container = await self._parts.runtime.inspect(state.container_id)
         if container is None:
-            raise NotFound("the container has ended", hint="see `dray ps`")
+            raise NotFound("the container has exited", hint="see `dray ps`")
         async with connection(container, port_target.port) as (reader, writer):
             await self._send(archive=b"")
             await self._run_until_closed(
@@ -489,7 +491,7 @@ class _Relay:
         """Yield the archive that the user sends.
 
         Raises:
-            FailedPrecondition: It ended before it was whole.
+            FailedPrecondition: It ended before it was complete.
         """
         while (response := await self._call.read()) is not grpc.aio.EOF:
             match response.WhichOneof("message"):

@@ -171,7 +171,7 @@ class Session:
             settings: How to reach the schedulers.
             parts: The parts of the node.
             identity: The node's identity.
-            config: The configuration saved in an earlier life; None: it never joined.
+            config: The configuration saved in an earlier run of the daemon; None: it never joined.
         """
         self._settings = settings
         self._parts = parts
@@ -229,7 +229,7 @@ class Session:
             hint = disconnect.next
             redirects = redirects + 1 if hint is not None else 0
             self._parts.log.info(
-                "no stream to the leader", address=str(address), reason=disconnect.reason
+                "not connected to the leader", address=str(address), reason=disconnect.reason
             )
             if disconnect.wait_s is not None:
                 await self._parts.clock.sleep(disconnect.wait_s)
@@ -262,7 +262,7 @@ class Session:
         except grpc.aio.AioRpcError as error:
             return _Disconnect(reason=f"{error.code().name}: {error.details()}")
         except TimeoutError:
-            return _Disconnect(reason="it does not answer")
+            return _Disconnect(reason="the connection timed out")
         except asyncio.CancelledError:
             await self._announce_restart()
             raise
@@ -291,7 +291,7 @@ class Session:
             await self._send(hello)
             response = await self._read()
         if response is grpc.aio.EOF:
-            return _Disconnect(reason="it closed the stream at once")
+            return _Disconnect(reason="it closed the stream immediately")
         at_s = self._parts.clock.monotonic_s()
         self.clock_check.heard(response.sent_unix_s, at_s, requested_at_s)
         message = DOWN.from_proto(response)
@@ -345,9 +345,9 @@ class Session:
     def _on_redirect(self, message: NotLeader) -> _Disconnect:
         if message.leader is None:
             wait_s = self._parts.rng.uniform(0.5, 1.0)
-            return _Disconnect(wait_s=wait_s, reason="there is no leader at the moment")
+            return _Disconnect(wait_s=wait_s, reason="no leader is elected")
         _check_addresses(message.leader)
-        return _Disconnect(next=message.leader, reason="another scheduler leads")
+        return _Disconnect(next=message.leader, reason="another scheduler is the leader")
 
     async def _on_refused(self, message: Refused) -> _Disconnect:
         name = message.reason.name.lower()
@@ -440,7 +440,7 @@ class Session:
                     return_when=asyncio.FIRST_COMPLETED,
                 )
                 if failover.done() and not reading.done():
-                    return _Disconnect(next=failover.result(), reason="its host is silent")
+                    return _Disconnect(next=failover.result(), reason="its host is unreachable")
                 if reporting.done() and not reading.done():
                     return _Disconnect(reason=_describe_reporter_failure(reporting))
                 if self._unsaved_assignment is not None and not reading.done():
@@ -593,7 +593,7 @@ class Session:
                 await asyncio.wait({self._write_task}, timeout=WRITE_TIMEOUT_S)
                 _retrieve_exception(self._write_task)
             if self._call is None:
-                raise Unavailable("the stream has ended")
+                raise Unavailable("the stream is closed")
             self._write_task = asyncio.create_task(_write(self._call, request))
             done, _ = await asyncio.wait({self._write_task}, timeout=WRITE_TIMEOUT_S)
             if not done:
@@ -630,7 +630,7 @@ class Session:
     async def announce_reboot(self) -> None:
         """Make the goodbye announce a host reboot; return once there is a leader.
 
-        The leader may have run on this machine. Returns after `LEADER_WAIT_S` in any case.
+        The leader may have run on this host. Returns after `LEADER_WAIT_S` in any case.
         """
         self._goodbye_kind = GoodbyeKind.REBOOT
         with contextlib.suppress(TimeoutError):
@@ -658,7 +658,7 @@ class Session:
         """Return a piece of content from the leader."""
         connection, cluster_id = self.connection, self.identity.cluster_id
         if connection is None or cluster_id is None:
-            raise Unavailable("there is no leader at the moment")
+            raise Unavailable("the node is not connected to a leader")
         stub = node_pb2_grpc.NodeServiceStub(connection.channel)
         request = node_pb2.GetContentRequest(
             cluster_id=id_bytes(cluster_id),
@@ -732,7 +732,7 @@ async def _write(call: Any, request: node_pb2.SessionRequest) -> None:
     try:
         await call.write(request)
     except asyncio.InvalidStateError as error:
-        raise Unavailable("the stream has ended") from error
+        raise Unavailable("the stream is closed") from error
 
 
 async def _read_message(call: Any) -> Any:

@@ -31,7 +31,9 @@ from dray.templates.swarm import NO_STACK
 __all__ = ["AnonymousVolumes", "TaskVolumes"]
 
 INSPECTED_WITHIN_S: Final = 5.0  # the mounts of a container never change
-STARTED_EMPTY: Final = "its anonymous volumes are new: the previous container still used its own"
+STARTED_EMPTY: Final = (
+    "its anonymous volumes are new: the previous container was still using the old ones"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +111,7 @@ class AnonymousVolumes:
             and (state.container_id or state.attempt > 1 or state.task_id in self._volumes_by_task)
         ]
         if writers and not any(state.is_wanted for state in writers):
-            text = "waits for the previous container to stop, whose anonymous volumes it gets"
+            text = "waits for the previous container to stop, to inherit its anonymous volumes"
             return Refused(Refusal.OTHER, text, retryable=True)
         for state in others:  # an ended task may not have been cleaned up yet
             for attempt in range(max(1, state.attempt - 2), state.attempt + 1):

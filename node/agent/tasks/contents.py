@@ -143,7 +143,7 @@ class ContentFiles:
         )
         kind = ContentKind.SECRET if "secret" in functions else ref.kind
         if isinstance(filled, TemplateProblem):
-            text = f"the {ref.kind.name.lower()} {ref.key} is a template that cannot be filled in"
+            text = f"the {ref.kind.name.lower()} {ref.key} is a template that cannot be rendered"
             # The cause could reveal a secret.
             text += " for this task" if kind is ContentKind.SECRET else f": {filled}"
             return Refused(Refusal.INVALID, text)

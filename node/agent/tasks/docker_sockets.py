@@ -19,7 +19,7 @@ from dray.model import ContainerSpec, Mount
 
 __all__ = ["NOT_SERVED", "DockerSockets"]
 
-NOT_SERVED = "Docker's socket is this machine's own: the API of the cluster is not served here"
+NOT_SERVED = "it gets the local Docker socket: this node does not serve the cluster's Docker API"
 _DEFAULT_SOCKET = Path("/run/docker.sock")
 
 

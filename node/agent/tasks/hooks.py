@@ -33,11 +33,11 @@ async def run_hook(runtime: Runtime, container_id: str, hook: Hook) -> str:
                 output = (output + data)[-HOOK_OUTPUT_BYTES_MAX:]
             status = await session.exit_code()
     except NotFound:
-        return ""  # the container has ended, which the next step reports
+        return ""  # the container has exited, which the next step reports
     if status == 0:
         return ""
     tail = last_output(output)
-    return f"ended with exit code {status}" + (f": {tail}" if tail else "")
+    return f"failed with exit code {status}" + (f": {tail}" if tail else "")
 
 
 async def stop_gracefully(

@@ -59,7 +59,8 @@ class Platforms:
         return Refused(
             Refusal.WRONG_PLATFORM,
             f"image {image.reference} is {pulled.platform}, node is {self._node_platform}: "
-            f"build it for {self._node_platform}, or restrict the service to nodes with its own platform",
+            f"build it for {self._node_platform}, or restrict the service to nodes with its own "
+            "platform",
         )
 
     def remark(self, image_digest: str) -> str:

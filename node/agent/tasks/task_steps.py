@@ -73,7 +73,7 @@ DRAIN_POLL_S: Final = 0.25  # between two counts of a draining container's conne
 LOG_TAIL_LINES: Final = 5
 LAST_OUTPUT_TIMEOUT_S: Final = 2.0  # of a container that is not restarted
 LOG_TAIL_QUICK_TIMEOUT_S: Final = 0.5  # of one that is; reading usually takes about 10 ms
-NOT_GRANTED: Final = "waits for the leader, which is out of reach: a singleton needs its permission"
+NOT_GRANTED: Final = "waits for the leader, which is unreachable: a singleton needs a lease"
 PLATFORM_FAILURE_S: Final = 5.0  # a program for another processor fails at once, if it does
 
 
@@ -301,7 +301,7 @@ class Steps:
             return StepRefused(created)
         warning = NOT_SERVED if mounts is None else anonymous.remark
         if created.dropped:
-            warning = f"this machine does not support {', '.join(created.dropped)}"
+            warning = f"this node does not support {', '.join(created.dropped)}"
         return ContainerCreated(created.container_id, attached.address, attached.address6, warning)
 
     async def _replace_docker_socket(

@@ -79,9 +79,9 @@ def diagnose_tls_failure(
     if now_unix_s > server_validity.ends_unix_s:
         expiry = date(server_validity.ends_unix_s)
         problem = f"the certificate of the scheduler at {address} expired on {expiry}"
-        return Refusal(problem, f"renew it, or correct this machine's clock: {_SET_CLOCK_COMMAND}")
+        return Refusal(problem, f"renew it, or correct this node's clock: {_SET_CLOCK_COMMAND}")
     return _check_expiry(own, address, now_unix_s, is_issued) or Refusal(
-        f"the scheduler at {address} refuses this machine's certificate",
+        f"the scheduler at {address} refuses this node's certificate",
         _describe_remedy(address, is_issued),
     )
 
@@ -91,14 +91,14 @@ def _check_expiry(
 ) -> Refusal | None:
     if now_unix_s <= validity.ends_unix_s:
         return None
-    problem = f"this machine's certificate expired on {date(validity.ends_unix_s)}"
+    problem = f"this node's certificate expired on {date(validity.ends_unix_s)}"
     return Refusal(problem, _describe_remedy(address, is_issued))
 
 
 def _describe_remedy(address: str, is_issued: bool) -> str:
     if is_issued:
-        return f"`dray join {address} --token …`: the machine keeps its id and its containers"
-    return "give it a certificate from the schedulers' authority (tls_cert)"
+        return f"`dray join {address} --token …`: the node keeps its id and its containers"
+    return "give it a certificate from the schedulers' CA (tls_cert)"
 
 
 def _check_clock(
@@ -117,6 +117,6 @@ def _check_clock(
         return None
     side = "fast" if skew_s > 0 else "slow"
     problem = (
-        f"this machine's clock says {date(now_unix_s)} and is at least {days(abs(skew_s))} {side}"
+        f"this node's clock says {date(now_unix_s)} and is at least {days(abs(skew_s))} {side}"
     )
     return Refusal(problem, f"set it: {_SET_CLOCK_COMMAND}", is_clock=True)

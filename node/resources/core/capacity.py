@@ -60,7 +60,7 @@ class HostReading:
         cpu_pressure_millis: PSI "some" of the CPU over 10 s, thousandths.
         memory_pressure_millis: The same for memory.
         io_pressure_millis: The same for I/O.
-        etcd_disk_full: The disk of /var/lib/etcd has no room for etcd's next log.
+        etcd_disk_full: The disk of /var/lib/etcd has no space for etcd's next log.
         mounts: Its network file systems.
     """
 

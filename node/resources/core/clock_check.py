@@ -4,7 +4,7 @@ No decision depends on it: durations are measured on the monotonic clock. But lo
 are merged by wall-clock time, and certificates have dates.
 
 Each message of the scheduler carries its sending time. Its delay is unknown but not negative, so of
-several messages the one with the least delay gives the best estimate. The delay of an answer is at
+several messages the one with the least delay gives the best estimate. The delay of a response is at
 most the time since the request.
 """
 
@@ -16,7 +16,7 @@ from typing import Final
 __all__ = ["SKEW_MAX_S", "TRANSIT_MAX_S", "ClockCheck"]
 
 SKEW_MAX_S: Final = 2.0  # tolerated offset; NTP keeps it far below
-TRANSIT_MAX_S: Final = 2.0  # assumed limit for the delay of a message that is not an answer
+TRANSIT_MAX_S: Final = 2.0  # assumed limit for the delay of a message that is not a response
 _CLOCK_STEP_BACK_MIN_S: Final = 60.0  # no message is this late: the scheduler's clock was corrected
 _SAMPLES_MAX: Final = 8
 
@@ -39,7 +39,7 @@ class ClockCheck:
         Args:
             sent_unix_s: The scheduler's clock when it sent it; 0: unknown.
             at_s: Now, on our monotonic clock.
-            asked_at_s: When it was requested; None: it is not an answer.
+            asked_at_s: When it was requested; None: it is not a response.
         """
         if sent_unix_s > 0:
             transit_max_s = TRANSIT_MAX_S if asked_at_s is None else at_s - asked_at_s
@@ -73,6 +73,6 @@ class ClockCheck:
             return ""
         side = "ahead of" if skew_s > 0 else "behind"
         return (
-            f"this machine's clock is {abs(skew_s):.0f} s {side} the leader's: synchronize both by "
+            f"this node's clock is {abs(skew_s):.0f} s {side} the leader's: synchronize both by "
             "NTP (chrony or systemd-timesyncd); logs of several nodes are merged by time"
         )

@@ -56,7 +56,7 @@ class RecentUsage:
 
         Args:
             now_s: The time, monotonic.
-            machine: CPU and memory of the whole machine.
+            machine: CPU and memory of the whole host.
             slots: What runs on it.
         """
         if self._bucket_started_at_s is None:

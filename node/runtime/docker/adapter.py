@@ -141,7 +141,7 @@ class DockerRuntime:
 
         Args:
             socket_path: Its Unix socket.
-            answer_timeout_s: Limit for the answer to a call.
+            answer_timeout_s: Timeout for the response to a call.
             pull_silence_max_s: Seconds without data from a registry after which a pull is refused.
             own_login: Tried when a registry refuses a project's credentials; None: nothing is.
         """
@@ -224,10 +224,10 @@ class DockerRuntime:
     async def _room(self) -> AsyncIterator[None]:
         """Hold one of the slots that limit concurrent creates and starts.
 
-        A few that take very long, as with a volume whose server is gone, give their places up.
+        A few that take very long, as with a volume whose server is gone, release their slots.
 
         Raises:
-            DeadlineExceeded: No place is free within the time limit of an answer.
+            DeadlineExceeded: No slot is free within the response timeout.
         """
         try:
             async with asyncio.timeout(self._slot_timeout_s):
@@ -497,7 +497,7 @@ class DockerRuntime:
     @contextlib.asynccontextmanager
     async def _open_events(self) -> AsyncIterator[EngineStream]:
         await self._client.renew()  # the engine may have been replaced by another version
-        # The engine answers shortly before it records events from the new stream's start, so those
+        # The engine responds shortly before it records events from the new stream's start, so those
         # since its own time now are requested.
         info = await self._client.call("GET", "/info")
         self._cached_cpu_count = engine_info(info).cpus

@@ -37,8 +37,8 @@ __all__ = [
     "select_api_version",
 ]
 
-CALLS_MAX: Final = 16  # at a time; twice what keeps a small machine's engine busy with starts
-API_NEWEST: Final[ApiVersion] = (1, 48)  # the newest one whose answers this code was written for
+CALLS_MAX: Final = 16  # at a time; twice what keeps a small host's engine busy with starts
+API_NEWEST: Final[ApiVersion] = (1, 48)  # the newest one whose responses this code was written for
 ANSWER_BYTES_MAX: Final = 64 * 1024 * 1024  # a list of 500 containers has about 2 MB
 
 _VERSION_MISMATCH_PATTERN: Final = re.compile(r"client version \S+ is too (old|new)")
@@ -54,7 +54,7 @@ class EngineRefusal(DrayError):
     code = ErrorCode.FAILED_PRECONDITION
 
     def __init__(self, status: int, message: str) -> None:
-        """Make a refusal from the engine's answer."""
+        """Make a refusal from the engine's response."""
         super().__init__(message)
         self.status = status
 
@@ -67,7 +67,7 @@ class EngineClient:
 
         Args:
             path: Its Unix socket.
-            answer_timeout_s: Limit for the answer to a call, and for the start of a stream.
+            answer_timeout_s: Timeout for the response to a call, and for the start of a stream.
         """
         self._socket = EngineSocket(path, answer_timeout_s)
         self._response_timeout_s = answer_timeout_s
@@ -84,20 +84,20 @@ class EngineClient:
         body: Fields | None = None,
         blames_request: bool = False,
     ) -> Any:
-        """Send a request and return the JSON of its answer; None: the answer has none.
+        """Send a request and return the JSON of its response; None: the response has none.
 
         Args:
             method: GET, POST or DELETE.
             path: Below the API's version: "/info"; names in it are quoted by `quote_path_segment`.
             query: Parameters.
             body: Sent as JSON.
-            blames_request: A status >= 500 is a refusal too: the engine answers so when it cannot
+            blames_request: A status >= 500 is a refusal too: the engine responds so when it cannot
                 create or start a container, whoever is to blame.
 
         Raises:
             EngineRefusal: The engine refused.
             Unavailable: It cannot be reached, failed by itself, or the client was closed.
-            DeadlineExceeded: It did not answer in time.
+            DeadlineExceeded: It did not respond in time.
         """
         api = await self.api()
         try:
@@ -105,7 +105,7 @@ class EngineClient:
         except EngineRefusal as error:
             if _VERSION_MISMATCH_PATTERN.search(error.message) is None:
                 raise
-        # The engine was replaced by another version, and has not carried out the request.
+        # The engine was replaced by another version, and has not executed the request.
         api = await self.renew()
         return await self._call(method, _target(api, path, query), body, blames_request)
 
@@ -124,19 +124,19 @@ class EngineClient:
                         )
                     content = await response.read_exactly(ANSWER_BYTES_MAX + 1)
             except TimeoutError as error:
-                raise DeadlineExceeded("the Docker Engine does not answer") from error
+                raise DeadlineExceeded("the Docker Engine does not respond") from error
             except Unavailable:
                 self._check_open()
                 raise
         if len(content) > ANSWER_BYTES_MAX:
             limit = f"{ANSWER_BYTES_MAX // 2**20} MiB"
-            raise PeerMisbehaved(f"the Docker Engine's answer is larger than {limit}")
+            raise PeerMisbehaved(f"the Docker Engine's response is larger than {limit}")
         if not content or "json" not in response.headers.get("content-type", ""):
             return None
         try:
             return json.loads(content)
         except ValueError as error:
-            raise PeerMisbehaved("the Docker Engine sent an answer that is not JSON") from error
+            raise PeerMisbehaved("the Docker Engine sent a response that is not JSON") from error
 
     @contextlib.asynccontextmanager
     async def _acquire_call_slot(self) -> AsyncIterator[None]:
@@ -169,7 +169,7 @@ class EngineClient:
         upload: AsyncIterator[bytes] | None = None,
         answer_timeout_s: float | None = None,
     ) -> AsyncIterator[EngineStream]:
-        """Send a request and yield its answer, of any status, to be read as it comes.
+        """Send a request and yield its response, of any status, to be read as it comes.
 
         See `EngineSocket.stream` for the arguments and errors that `call` does not have.
         """

@@ -204,7 +204,7 @@ class EngineSocket:
 
     Attributes:
         path: The socket.
-        answer_timeout_s: Limit until the headers of the answer have arrived.
+        answer_timeout_s: Timeout for the response headers.
     """
 
     path: Path
@@ -222,20 +222,20 @@ class EngineSocket:
         upload: AsyncIterator[bytes] | None = None,
         answer_timeout_s: float | None = None,
     ) -> AsyncIterator[EngineStream]:
-        """Send a request and yield the answer once its headers have arrived.
+        """Send a request and yield the response once its headers have arrived.
 
         Args:
             method: GET, HEAD, POST, PUT or DELETE.
             target: Path and query.
             body: Sent as JSON.
             headers: Further headers.
-            upload: A body of unknown length, in place of `body`. The answer may come before its
+            upload: A body of unknown length, in place of `body`. The response may come before its
                 end.
             answer_timeout_s: Replaces the socket's own.
 
         Raises:
-            Unavailable: The engine cannot be reached, or hung up before it answered.
-            DeadlineExceeded: It did not answer in time.
+            Unavailable: The engine cannot be reached, or hung up before it responded.
+            DeadlineExceeded: It did not respond in time.
         """
         data = b"" if body is None else json.dumps(body).encode()
         fields = {} if body is None else {"Content-Type": "application/json"}
@@ -267,7 +267,9 @@ class EngineSocket:
             raise DeadlineExceeded("the Docker Engine does not accept connections") from err
         except OSError as err:
             connected.close()
-            raise Unavailable(f"no Docker Engine answers on {self.path}: {err.strerror}") from err
+            raise Unavailable(
+                f"cannot connect to the Docker Engine at {self.path}: {err.strerror}"
+            ) from err
         loop = asyncio.get_running_loop()
         reader = _ResetTolerantReader(limit=PIECE_BYTES_MAX, loop=loop)
         protocol = asyncio.StreamReaderProtocol(reader, loop=loop)
@@ -300,15 +302,15 @@ async def _send_request(
             await writer.drain()
             if upload is None:
                 return await _read_response(reader, writer)
-            # Sending has no limit; the answer is due after it.
+            # Sending has no limit; the response is due after it.
             limit.reschedule(None)
             return await _upload_and_read_response(
                 reader, writer, upload, lambda: limit.reschedule(loop.time() + timeout_s)
             )
     except TimeoutError as err:
-        raise DeadlineExceeded("the Docker Engine does not answer") from err
+        raise DeadlineExceeded("the Docker Engine does not respond") from err
     except _CONNECTION_ERRORS as err:
-        raise Unavailable("the Docker Engine closed the connection before it answered") from err
+        raise Unavailable("the Docker Engine closed the connection before it responded") from err
 
 
 def _build_request_head(
@@ -346,7 +348,7 @@ async def _upload_and_read_response(
     try:
         await asyncio.wait({sending, receiving}, return_when=asyncio.FIRST_COMPLETED)
         if not receiving.done():
-            # A broken pipe means that the engine has answered and hung up.
+            # A broken pipe means that the engine has responded and hung up.
             with contextlib.suppress(OSError):
                 sending.result()
             on_sent()

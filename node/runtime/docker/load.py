@@ -37,7 +37,7 @@ async def load_image(
     Args:
         client: The engine.
         reference: The image's name.
-        image_id: Its id on the machine that it comes from.
+        image_id: Its id on the host that it comes from.
         chunks: The archive.
         loaded: The engine's own ids of images loaded before, by name and expected id; updated.
     """

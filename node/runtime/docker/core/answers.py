@@ -276,8 +276,8 @@ def _uses_external_containerd_store(data: Answer) -> bool:
 
 # ---- settings without effect ---------------------------------------------------------------------
 
-# The engine creates a container without the limits that this machine's kernel cannot enforce (with
-# cgroup v2 nobody can set `mem_swappiness`), and says so in warnings: sentences for people from
+# The engine creates a container without the limits that this host's kernel cannot enforce (with
+# cgroup v2 nobody can set `mem_swappiness`), and says so in warnings: sentences for users from
 # verifyPlatformContainerSettings in daemon/daemon_unix.go, Docker 20.10 to 29.
 # (pattern, key of a Compose file)
 _DROPPED_SETTING_PATTERNS: Final = (
@@ -312,7 +312,7 @@ def dropped_settings(warnings: Iterable[str], limits: ResourceLimits) -> tuple[s
     """Return the settings that a container lacks, by their names in a Compose file.
 
     Args:
-        warnings: The warnings in the engine's answer to the create call.
+        warnings: The warnings in the engine's response to the create call.
         limits: The requested limits. Without one for swap the engine sets a default, whose loss
             does not matter.
     """
@@ -328,5 +328,5 @@ def dropped_settings(warnings: Iterable[str], limits: ResourceLimits) -> tuple[s
 
 
 def missing_limits(info: Mapping[str, object]) -> tuple[str, ...]:
-    """Return the resources that the engine cannot limit on this machine, from `GET /info`."""
+    """Return the resources that the engine cannot limit on this host, from `GET /info`."""
     return tuple(what for field, what in _LIMIT_SUPPORT_FIELDS if info.get(field) is False)

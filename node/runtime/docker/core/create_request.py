@@ -107,7 +107,7 @@ def create_body(
         request: The container.
         api: Version of the Engine API, >= `API_OLDEST`.
         image_entrypoint: The image's own; needed only if `needs_image_entrypoint(request.spec)`.
-        cpus: CPUs of the machine; 0: not known.
+        cpus: CPUs of the host; 0: not known.
     """
     unsupported = tuple(problems(request, api))
     if unsupported:
@@ -527,7 +527,7 @@ def problems(request: ContainerRequest, api: ApiVersion) -> Iterator[str]:
 
 def _describe_old_api(what: str, since: ApiVersion, api: ApiVersion) -> str:
     needed, supported = (f"{major}.{minor}" for major, minor in (since, api))
-    return f"{what} needs Docker Engine API {needed}, this engine speaks {supported}"
+    return f"{what} needs Docker Engine API {needed}, this engine supports {supported}"
 
 
 def _healthcheck_problems(check: Healthcheck | None, api: ApiVersion) -> Iterator[str]:

@@ -1,6 +1,6 @@
 """Classifies Docker Engine errors by their messages, and decides which can be retried.
 
-The engine answers with a status and a message, and only the message tells the causes apart. The
+The engine responds with a status and a message, and only the message tells the causes apart. The
 patterns below match Docker 20.10 to 29 with runc; an unknown message is `OTHER`, or `INVALID` with
 status 400. With containerd's image store pulls fail with messages of containerd or the registry.
 """
@@ -19,12 +19,12 @@ _HTTP_BAD_REQUEST: Final = 400
 _HTTP_DENIED_STATUSES: Final = (401, 403)
 
 _EXEC_FORMAT_HINT: Final = (
-    "the program is for another processor type than this node's, or a script "
+    "the program is for another CPU architecture than this node's, or a script "
     "without a #! line: build the image for this platform, or restrict the service "
     "to nodes with its own"
 )
 
-# (pattern, refusal, whether to try again). The first match wins: special cases come first.
+# (pattern, refusal, whether to retry). The first match wins: special cases come first.
 _ERROR_PATTERNS: Final[tuple[tuple[str, Refusal, bool], ...]] = (
     (r"no space left on device|disk quota exceeded", Refusal.DISK_FULL, True),
     (r"does not (match|provide) the specified platform", Refusal.WRONG_PLATFORM, False),
@@ -83,7 +83,7 @@ _PULL_ERROR_PATTERNS: Final[tuple[tuple[str, Refusal, bool], ...]] = (
         True,
     ),
     (r"no basic auth credentials", Refusal.IMAGE_DENIED, False),
-    # Docker Hub gives the same answer for missing and private repositories.
+    # Docker Hub gives the same response for missing and private repositories.
     (r"repository does not exist|manifest unknown|name unknown", Refusal.IMAGE_NOT_FOUND, False),
     (
         r"manifest for .* not found|no such image|not found: |unknown blob|"

@@ -31,12 +31,12 @@ class InspectCache:
         return self._number
 
     def answered(self, asked: int, at_s: float, container: Container) -> None:
-        """Store an answer, unless an event for the container has come since the request.
+        """Store a result, unless an event for the container has come since the request.
 
         Args:
             asked: The number that `asked` returned.
             at_s: When the request was sent, monotonic.
-            container: The answer.
+            container: The result.
         """
         oldest = self._events[0][0] if self._events else self._number
         if asked < self._valid_from_sequence or asked < oldest - 1:
@@ -66,12 +66,12 @@ class InspectCache:
         self._entries.clear()
 
     def recent(self, container_id: str, since_s: float) -> Container | None:
-        """Return the answer for a container, if it was requested at or after `since_s`."""
+        """Return the result for a container, if it was requested at or after `since_s`."""
         at_s, container = self._entries.get(container_id, (0.0, None))
         return container if container is not None and at_s >= since_s else None
 
 
 def _invalidates(event: RuntimeEvent, container: Container) -> bool:
-    """Return whether an event invalidates an answer: a start does not if the container runs."""
+    """Return whether an event invalidates a result: a start does not if the container runs."""
     is_old = event.kind in (RuntimeEventKind.CREATED, RuntimeEventKind.STARTED)
     return not (is_old and container.state is ContainerState.RUNNING)

@@ -27,9 +27,9 @@ def storage_from(
     """Return what an engine stores.
 
     Args:
-        images: The answer of `GET /images/json`.
-        volumes: Those in the answer of `GET /volumes`.
-        containers: The answer of `GET /containers/json` for all containers.
+        images: The response of `GET /images/json`.
+        volumes: Those in the response of `GET /volumes`.
+        containers: The response of `GET /containers/json` for all containers.
         usage: That of `GET /system/df`, as far as it is known.
     """
     counts: Counter[str] = Counter()

@@ -114,7 +114,7 @@ def test_a_restart_of_the_machine_is_not_the_tasks_failure() -> None:
         assert state is not None
         assert (state.state, state.failures, state.ends_unix_s) == (S.FAILED, 0, ())
         assert state.next_attempt_unix_s == NOW.unix_s
-        assert "machine was restarted" in state.reason
+        assert "node was rebooted" in state.reason
 
 
 def test_a_back_off_goes_on_for_what_is_left_of_it() -> None:

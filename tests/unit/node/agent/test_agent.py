@@ -383,7 +383,7 @@ async def test_what_ended_without_a_daemon_is_told_with_everything_else(rig: Fak
     async with rig.daemon() as agent:
         await agent.tasks.persisted.wait(0)
         assert agent.tasks.reports.keys() == {task_id(1), task_id(2)}
-        assert (await rig.reached(S.FAILED)).reason == "it ended with exit code 3"
+        assert (await rig.reached(S.FAILED)).reason == "it failed with exit code 3"
 
 
 async def test_an_end_that_is_being_told_holds_up_no_order(rig: FakeRig) -> None:
@@ -483,7 +483,7 @@ async def test_a_failed_start_hook_fails_the_attempt(rig: FakeRig) -> None:
     async with rig.daemon():
         await rig.assign(a_task(1), entries=(entry,))
         report = await rig.reached(S.FAILED)
-        assert "post_start `hook` ended with exit code 2" in report.reason
+        assert "post_start `hook` failed with exit code 2" in report.reason
         assert running(rig) == []
 
 
@@ -658,7 +658,7 @@ async def test_a_container_that_somebody_removed_comes_back(rig: FakeRig) -> Non
         await rig.assign(a_task(1), entries=(an_entry(restart=RestartPolicy(delay_s=0.3)),))
         report = await rig.reached(S.RUNNING)
         rig.engine.remove(rig.engine.containers[report.container_id])
-        assert "removed by somebody else" in (await rig.reached(S.FAILED)).reason
+        assert "removed outside dray" in (await rig.reached(S.FAILED)).reason
         await rig.reached(S.RUNNING, attempt=2)
         states = [c.seen().state for c in rig.engine.containers.values()]
         assert states == [ContainerState.RUNNING]

@@ -51,7 +51,7 @@ S = AttemptState
 NOW = Now(100.0, 1_700_000_000.0)
 RULES = TaskRules(RestartPolicy(delay_s=5.0))
 NEVER = TaskRules(RestartPolicy(RestartCondition.NONE))
-AWAY = StepFailed("the Docker Engine does not answer")
+AWAY = StepFailed("the Docker Engine does not respond")
 NO_IMAGE = StepRefused(Refused(Refusal.IMAGE_NOT_FOUND, "no such image: nginx:nope"))
 NO_REGISTRY = StepRefused(Refused(Refusal.REGISTRY_UNREACHABLE, "registry is away", retryable=True))
 EVENTS: tuple[Event, ...] = (
@@ -159,9 +159,9 @@ def test_a_task_that_is_told_to_end_ends_from_everywhere(
         (ContainerEnded(137, oom_killed=True), S.FAILED, "out of memory"),
         (ContainerEnded(None), S.FAILED, "unknown exit code"),
         (ContainerEnded(127, error="exec: no such file"), S.FAILED, "no such file"),
-        (ContainerEnded(0, is_reboot=True), S.FAILED, "machine was restarted"),
-        (ContainerGone(), S.FAILED, "removed by somebody else"),
-        (ContainerGone(is_reboot=True), S.FAILED, "machine was restarted"),
+        (ContainerEnded(0, is_reboot=True), S.FAILED, "node was rebooted"),
+        (ContainerGone(), S.FAILED, "removed outside dray"),
+        (ContainerGone(is_reboot=True), S.FAILED, "node was rebooted"),
     ],
 )
 def test_every_end_has_a_state_and_a_reason(event: Event, to: AttemptState, words: str) -> None:

@@ -125,7 +125,7 @@ async def test_a_file_that_is_not_clear_is_set_aside(
             await rig.reached(S.RUNNING, 2)
     assert after.container_id == before.container_id
     assert await asyncio.to_thread((rig.folder / f"{name}.unreadable").read_bytes) == content
-    (told,) = _told(logs, "unreadable file set aside")
+    (told,) = _told(logs, "unreadable file quarantined")
     assert name in told
 
 

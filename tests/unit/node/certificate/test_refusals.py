@@ -36,7 +36,7 @@ def test_nothing_is_wrong():
 def test_a_certificate_that_has_ended():
     """The command that mends it names the scheduler that answered."""
     found = refusal(ENDED)
-    assert found.problem.startswith("this machine's certificate expired on 2023-11-04")
+    assert found.problem.startswith("this node's certificate expired on 2023-11-04")
     assert "dray join 192.0.2.1:7400 --token" in found.repair
     assert not found.is_clock
 

@@ -84,7 +84,7 @@ async def test_a_tool_in_trouble_is_told_and_the_files_count(driver: Path, faili
     """Its words are kept; what the driver shows is still there."""
     found = await NvidiaGpus(failing, driver).read()
     assert found.gpus == (Gpu(B, "Tesla T4"),)
-    assert "ended with exit code 15: Unable to determine" in found.problem
+    assert "failed with exit code 15: Unable to determine" in found.problem
 
 
 def test_lines_that_are_no_gpu_are_left_out() -> None:
