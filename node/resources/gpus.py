@@ -103,9 +103,9 @@ class NvidiaGpus:
         assert process.stdout is not None
         try:
             async with asyncio.timeout(SMI_TIMEOUT_S):
-                output = await process.stdout.read(_OUTPUT_BYTES_MAX)
-                while await process.stdout.read(_OUTPUT_BYTES_MAX):
-                    continue
+                output = b""
+                while chunk := await process.stdout.read(_OUTPUT_BYTES_MAX):
+                    output = (output + chunk)[:_OUTPUT_BYTES_MAX]
                 status = await process.wait()
         except TimeoutError:
             return GpuReading(problem=f"{tool} timed out: check for driver errors in dmesg")

@@ -135,6 +135,6 @@ async def test_what_a_machine_cannot_carry_out_is_told(rig: FakeRig) -> None:
     async with rig.daemon():
         await rig.assign(a_task(1))
         report = await rig.reached(S.RUNNING)
-        assert report.reason == "this machine does not support mem_swappiness, cpuset"
+        assert report.reason == "this node does not support mem_swappiness, cpuset"
     async with rig.daemon():
         assert (await rig.reached(S.RUNNING)).reason == report.reason

@@ -87,6 +87,17 @@ async def test_a_tool_in_trouble_is_told_and_the_files_count(driver: Path, faili
     assert "failed with exit code 15: Unable to determine" in found.problem
 
 
+@pytest.fixture
+def warning_first(tmp_path: Path) -> str:
+    """Return a program that warns, and lists the GPUs only once it has loaded the driver."""
+    return tool(tmp_path, f"echo 'Warning: persistence mode is off'; sleep 0.2; printf '{LISTED}'")
+
+
+async def test_gpus_listed_after_a_warning_are_found(tmp_path: Path, warning_first: str) -> None:
+    """The output arrives in two chunks."""
+    assert await NvidiaGpus(warning_first, tmp_path / "absent").read() == GpuReading((A100, T4))
+
+
 def test_lines_that_are_no_gpu_are_left_out() -> None:
     """Memory that is not told is 0; a warning between the lines is not a GPU."""
     text = f"Warning: persistence mode is off\n{A}, H100, [N/A]\n{A}\n,,\n"
