@@ -144,7 +144,9 @@ class AbsentManagers:
         if generation is None:
             return
         if generation < cluster.generation:
-            self._parts.log.warning("a superseded manager came back, and stops", address=str(peer))
+            self._parts.log.warning(
+                "a superseded manager came back; stopping it", address=str(peer)
+            )
             del known[peer]
         await self.note_generation(generation, peer)
 

@@ -165,7 +165,7 @@ async def read_bootstrapped_cluster(store: Store, sealer: Sealer) -> Bootstrappe
         raise FailedPrecondition("the cluster was not written", hint="run it again")
     authority = (await store.get(AUTHORITY)).item
     if authority is None:
-        raise AlreadyExists("this etcd already holds a cluster, and it has no authority of its own")
+        raise AlreadyExists("this etcd already holds a cluster, and it has no CA")
     record = decode_as(authority, AuthorityRecord)
     return BootstrappedCluster(
         decode_as(cluster, ClusterRecord), decrypt_ca(record.cluster[0], sealer)

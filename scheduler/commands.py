@@ -36,7 +36,7 @@ async def run_and_get_error(
         async with asyncio.timeout(timeout_s):
             _, stderr = await process.communicate(told)
     except TimeoutError:
-        return f"not done after {timeout_s / 60:.0f} minutes"
+        return f"timed out after {timeout_s / 60:.0f} minutes"
     finally:
         await _interrupt(process)
     if not process.returncode:

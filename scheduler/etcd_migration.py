@@ -223,8 +223,8 @@ async def _announce_to_nodes(store: Store, record: MoveRecord, clock: Clock) -> 
         if clock.monotonic_s() - started_s > ANNOUNCE_TIMEOUT_S:
             await store.commit(Txn((), (Delete(MOVING),)))
             raise FailedPrecondition(
-                "the nodes cannot be informed: no scheduler leads, or it is an older release",
-                hint="upgrade dray on all machines, and see `dray status`",
+                "the nodes cannot be notified: no scheduler leads, or it is an older release",
+                hint="upgrade dray on all nodes, and see `dray status`",
             )
         await clock.sleep(POLL_INTERVAL_S)
 
@@ -264,7 +264,7 @@ async def close(store: Store, clock: Clock) -> None:
             await reopen(store)
             raise FailedPrecondition(
                 f"the scheduler at {running[0]} does not stop: it is an older release",
-                hint="upgrade dray on all machines first",
+                hint="upgrade dray on all nodes first",
             )
         await clock.sleep(POLL_INTERVAL_S)
 

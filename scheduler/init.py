@@ -116,8 +116,8 @@ def new_cluster(
         problems.append(f"a node's subnet can be a /{first} to /{last}, not a /{bits}")
     elif containers is not None and 2 ** (bits - containers.prefixlen) < NODES_MIN:
         problems.append(
-            f"the range {containers} has no room for {NODES_MIN} nodes with a /{bits} each; "
-            f"use a /{bits - 1}, or a /{bits - 8} for room to grow"
+            f"the range {containers} is too small for {NODES_MIN} nodes with a /{bits} each; "
+            f"use a /{bits - 1}, or a /{bits - 8} to allow for growth"
         )
     if services is not None and services.prefixlen > VIP_PREFIX_LENGTH_MAX:
         problems.append(

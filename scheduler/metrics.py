@@ -75,16 +75,18 @@ class Metrics:
         self._round_duration = DurationHistogram("Time of a round, planning and commits")
         self._commit_duration = DurationHistogram("Time of one transaction of the leader")
         self._commit_conflicts = _metric_without_labels(
-            "Commits that found another writer", is_counter=True
+            "Commits that conflicted with another writer", is_counter=True
         )
         self._task_actions = ScalarMetric(
             "Tasks that the leader created, stopped or moved", ("action",), is_counter=True
         )
-        self._unplaced_slots = _metric_without_labels("Slots without room, in the last round")
-        self._store_revision = _metric_without_labels("Revision of the store in this copy")
-        self._store_bytes = ScalarMetric("Database of an etcd server", ("server", "part"))
+        self._unplaced_slots = _metric_without_labels(
+            "Slots that fit on no node, in the last round"
+        )
+        self._store_revision = _metric_without_labels("Store revision of this scheduler's mirror")
+        self._store_bytes = ScalarMetric("Database size of an etcd server", ("server", "part"))
         self._store_healthy = ScalarMetric(
-            "1 while an etcd server answers and has no alarm", ("server",)
+            "1 while an etcd server responds and has no alarm", ("server",)
         )
         self._nodes_by_condition = ScalarMetric(
             "Nodes by condition, as the leader sees them", ("condition",)

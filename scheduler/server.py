@@ -101,7 +101,7 @@ STOP_GRACE_S: Final = 2.0  # for calls in flight when the scheduler stops
 STORE_RETRY_INTERVAL_S: Final = 1.0
 _NO_STORE_HINT: Final = (
     "start the other managers; if the cluster was recovered without this one: `dray readdress "
-    "ADDRESS`; if they are lost for good: `dray recover-quorum`"
+    "ADDRESS`; if they are permanently lost: `dray recover-quorum`"
 )
 STATUS_REFRESH_INTERVAL_S: Final = 1.0  # the API's view of nodes is refreshed at least this often
 # Timeout of the election's etcd client: two renewals can fail before the lease is at risk.
@@ -277,9 +277,7 @@ class Server:
             except DrayError as error:
                 if not error.retryable:
                     raise
-                self._log.warning(
-                    "the store does not answer", error=str(error), hint=_NO_STORE_HINT
-                )
+                self._log.warning("etcd does not respond", error=str(error), hint=_NO_STORE_HINT)
                 await self._clock.sleep(STORE_RETRY_INTERVAL_S)
         if item is None:
             return None

@@ -46,8 +46,8 @@ class SchedulerSettings(DaemonSettings):
     )
     data_dir: Annotated[FilePath, Flag("--data", "DIR")] = Field(
         Path("/var/lib/dray/scheduler"),
-        description="Folder for what must survive a restart: this scheduler's id and the highest "
-        "epoch that it has seen.",
+        description="Directory for what must survive a restart: this scheduler's id and the "
+        "highest epoch that it has seen.",
     )
     lease_ttl_s: DurationS = Field(
         5.0,
@@ -67,7 +67,7 @@ class SchedulerSettings(DaemonSettings):
     )
     etcd_key: FilePath | None = Field(None, description="Private key of etcd_cert (PEM).")
     etcd_ca: FilePath | None = Field(
-        None, description="Authority of etcd's certificates (PEM); needed with https URLs."
+        None, description="CA of etcd's certificates (PEM); needed with https URLs."
     )
     secrets_key: FilePath | None = Field(
         None,
@@ -81,14 +81,14 @@ class SchedulerSettings(DaemonSettings):
         CERTIFICATE_VALIDITY_S,
         ge=60.0,
         le=365 * 86_400.0,
-        description="How long certificates of the cluster are valid; machines renew theirs when a "
-        "third of that is left. Danger: a longer time also helps whoever steals one. A "
-        "machine that was off for longer has to join again.",
+        description="How long certificates of the cluster are valid; nodes renew theirs when a "
+        "third of that is left. Danger: a longer time also keeps a stolen one valid. A "
+        "node that was off for longer has to join again.",
     )
     backup_dir: FilePath = Field(
         Path("/var/lib/dray/manager/backups"),
-        description="Folder of a manager's daily backups, where dray runs etcd. They are encrypted "
-        "with secrets_key. For another folder the unit needs ReadWritePaths.",
+        description="Directory of a manager's daily backups, with managed etcd. They are encrypted "
+        "with secrets_key. For another directory the unit needs ReadWritePaths.",
     )
     backup_hour: int = Field(
         2,
@@ -127,8 +127,8 @@ class SchedulerSettings(DaemonSettings):
         "",
         max_length=4_096,
         description=(
-            "Command that the leader runs when tasks have waited for a machine for 30 s, or "
-            "machines have been idle for 10 minutes; the same for all schedulers. It gets a "
+            "Command that the leader runs when tasks have waited for a node for 30 s, or "
+            "nodes have been idle for 10 minutes; the same for all schedulers. It gets a "
             "JSON description on standard input, and has 2 minutes. Danger: it runs with the "
             "rights of the scheduler."
         ),
@@ -147,7 +147,7 @@ class SchedulerSettings(DaemonSettings):
         max_length=4_096,
         description="Hosts that `x-dray.autoscale.prometheus` may name beside services of its "
         'project, the same for all schedulers: "10.0.0.5 192.0.2.0/24 *.example.com", or "*" for '
-        "all. Danger: whoever may apply a project has the leader connect to these.",
+        "all. Danger: any user who may deploy can make the leader connect to these.",
     )
 
     @model_validator(mode="after")
@@ -169,9 +169,7 @@ class SchedulerSettings(DaemonSettings):
         if bool(self.etcd_cert) != bool(self.etcd_key):
             raise relation_error(etcd_fields, "etcd_cert and etcd_key go together")
         if self.etcd_cert and not self.etcd_ca:
-            raise relation_error(
-                (*etcd_fields, "etcd_ca"), "etcd with TLS needs its authority, etcd_ca"
-            )
+            raise relation_error((*etcd_fields, "etcd_ca"), "etcd with TLS needs its CA, etcd_ca")
         if bool(self.etcd_ca) != self.etcd[0].is_tls:
             raise relation_error(("etcd", "etcd_ca"), "https URLs and etcd_ca go together")
         if bool(self.etcd_user) != bool(self.etcd_password.get_secret_value()):

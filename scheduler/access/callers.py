@@ -57,7 +57,7 @@ class Callers:
             if token.certificate == signer:
                 return Caller(Identity(IdentityKind.TOKEN, token_id))
         if signed.identity is None or signed.identity.kind is IdentityKind.TOKEN:
-            raise PermissionDenied("this scheduler does not know the kind of this certificate")
+            raise PermissionDenied("this scheduler does not support this kind of certificate")
         if signed.identity.kind is not IdentityKind.USER:
             return Caller(signed.identity)
         user = snapshot.users.get(signed.identity.name)
@@ -91,9 +91,9 @@ class Callers:
         if identity is None or identity == Identity(IdentityKind.NODE, node_id):
             return
         raise PermissionDenied(
-            f"the certificate is that of the {identity.kind.value} {identity.name}, not of node "
+            f"the certificate belongs to the {identity.kind.value} {identity.name}, not to node "
             f"{node_id}",
-            hint="`dray join ADDRESS --token …` gives the machine one of its own",
+            hint="`dray join ADDRESS --token …` gives the host its own certificate",
         )
 
     def identify(self, request: Any, context: Any) -> Caller:
@@ -138,8 +138,7 @@ class Callers:
         access = access_of(record.spec.task.container) if record else None
         if record is None or access is None:
             raise PermissionDenied(
-                "the call does not come from a task of this machine that has mounted Docker's "
-                "socket"
+                "the call does not come from a task of this node that has mounted Docker's socket"
             )
         identity = Identity(IdentityKind.USER, record.by)
         # Services stored by older versions, or before the cluster had users, have no recorded
@@ -161,7 +160,7 @@ class Callers:
         signed = verify_issuer(presented, trusted)
         if signed is None:
             raise PermissionDenied(
-                "the authority of this certificate is no longer trusted",
+                "the CA of this certificate is no longer trusted",
                 hint="join or log in again, with a new token",
             )
         if len(self._verified_certificates) >= _CACHED_CERTIFICATES_MAX:

@@ -46,7 +46,7 @@ def decrypt_ca(key: SigningKey, sealer: Sealer) -> Authority:
     Raises:
         FailedPrecondition: This scheduler lacks the key that encrypted it.
     """
-    name = "the cluster's authority"
+    name = "the cluster's CA"
     private = sealer.open_bytes(key.private_key, key.certificate, key.sealed_by, name)
     return Authority.from_pem(key.certificate, private)
 

@@ -92,7 +92,7 @@ class EtcdCertificateSync:
             except Unavailable:
                 pass  # the mirror is resyncing, or the store does not respond
             except (DrayError, OSError) as error:
-                self._log.warning("etcd's new authority is not in use", error=str(error))
+                self._log.warning("etcd's new CA is not in use", error=str(error))
                 await clock.sleep(_RETRY_INTERVAL_S)
             await mirror.rest(seen, clock, _POLL_INTERVAL_S, wait_max_s)
 
@@ -105,7 +105,7 @@ class EtcdCertificateSync:
         if await asyncio.to_thread(self._read_trusted_ca_ids) != wanted:
             await asyncio.to_thread(self._write, record, now_unix_s)
             await self._set_client_tls(await asyncio.to_thread(self._tls_files.read))
-            self._log.info("certificates of etcd written", authority=wanted[0])
+            self._log.info("etcd certificates written", authority=wanted[0])
         started = await asyncio.to_thread(EtcdStartRecord.read, self._tls_files.ca)
         if started is None:  # an older release started etcd: it cannot take part
             return True
@@ -121,7 +121,7 @@ class EtcdCertificateSync:
         if await self._all_servers_respond():
             self._terminated_pid = started.pid
             await asyncio.to_thread(_end_etcd, started.pid)
-            self._log.info("etcd starts again without its old authority", pid=started.pid)
+            self._log.info("restarting etcd without its old CA", pid=started.pid)
         return False
 
     def _read_trusted_ca_ids(self) -> tuple[str, ...]:

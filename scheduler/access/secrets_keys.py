@@ -72,7 +72,7 @@ class SecretsKeys:
             except Unavailable:
                 wait_max_s = _POLL_INTERVAL_S  # the mirror is resyncing, or etcd is down
             except DrayError as error:
-                self._log.warning("the new key of the secrets is not in use", error=str(error))
+                self._log.warning("the new secrets key is not in use", error=str(error))
                 await clock.sleep(_RETRY_INTERVAL_S)
             await mirror.rest(seen, clock, _POLL_INTERVAL_S, wait_max_s)
 
@@ -88,7 +88,7 @@ class SecretsKeys:
         if keys != self._written:
             await asyncio.to_thread(write_file, self._key_file, keys)
             self._written = keys
-            self._log.info("keys of the secrets written", path=str(self._key_file))
+            self._log.info("secrets keys written", path=str(self._key_file))
         if self._scheduler_id in record.holders:
             return
         acknowledged = dataclasses.replace(record, holders=(*record.holders, self._scheduler_id))

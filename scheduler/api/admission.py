@@ -95,10 +95,10 @@ class Admission:
         caller = Identity.parse(request.header.caller)
         state = self._states.current()
         if caller is None or caller.kind not in (IdentityKind.NODE, IdentityKind.USER):
-            raise PermissionDenied("only machines and people have certificates to renew")
+            raise PermissionDenied("only nodes and users have certificates to renew")
         if caller.kind is IdentityKind.NODE and caller.name not in state.snapshot.nodes:
             raise PermissionDenied(
-                "this machine was removed from the cluster", hint="join again, with a new token"
+                "this node was removed from the cluster", hint="join again, with a new token"
             )
         reply = RenewCertificateResponse(
             certificate=certificates.sign(request.certificate_request, caller),
@@ -192,7 +192,7 @@ class Admission:
         user = snapshot.users.get(caller.name) if caller.kind is IdentityKind.USER else None
         if user is None or user.role is not Role.ADMIN:
             raise PermissionDenied(
-                "only an admin may create tokens for managers and people",
+                "only an admin may create tokens for managers and users",
                 hint="workers join without `--manager`",
             )
 
@@ -213,7 +213,7 @@ def _identity_for_token(token: JoinToken, request: cluster_pb2.JoinRequest) -> t
         return Identity(IdentityKind.USER, token.user), token.user
     if len(request.node_id) != ID_BYTES:
         raise InvalidRequest(
-            "this token is for machines", hint="`dray join`, or a token of `dray user add`"
+            "this token is for nodes", hint="`dray join`, or a token of `dray user add`"
         )
     return Identity(IdentityKind.NODE, id_text(request.node_id)), request.node_name
 

@@ -38,7 +38,7 @@ class CaHandlers:
         self._environment.issuer()
         state = self._states.current()
         record = state.snapshot.authority
-        assert record is not None, "certificates without an authority"
+        assert record is not None, "certificates without a CA"
         dependents = find_old_ca_dependents(
             state.snapshot, self._node_observations(), state.now_unix_s
         )

@@ -70,8 +70,8 @@ _STORE_UNAVAILABLE_ERRORS: Final = (
     AmbiguousWrite,
 )  # it cannot say why itself
 _QUORUM_HINT: Final = (
-    "if most managers are down, `dray status` shows it: start them, or if they are lost for good, "
-    "run `dray recover-quorum` on one that is left"
+    "if most managers are down, `dray status` shows it: start them, or if they are permanently "
+    "lost, run `dray recover-quorum` on a remaining one"
 )
 _VERSION_PARTS_MAX: Final = 4
 _LOGGED_REQUEST_FIELDS: Final = ("project", "service", "node")
@@ -136,7 +136,7 @@ class RpcMiddleware:
             with self.line(call.method, request, context):
                 leader = environment.remote_leader()
                 if call.needs_leader and leader is None and not environment.leads:
-                    raise NotLeader("there is no leader to ask", hint="try again in a moment")
+                    raise NotLeader("there is no leader", hint="try again in a moment")
                 wants_leader = call.is_observed or call.needs_leader or _is_dry_run(request)
                 if wants_leader and leader is not None:
                     is_forwarding = True
@@ -233,7 +233,7 @@ class RpcMiddleware:
         """
         leader = leader or self._environment.remote_leader()
         if leader is None:
-            raise NotLeader("there is no leader to ask", hint="try again in a moment")
+            raise NotLeader("there is no leader", hint="try again in a moment")
         reply_type: type[Message] = getattr(cluster_pb2, f"{method}Response")
         open_call: Any = self.channel(leader.address).unary_unary(
             _METHOD_PREFIX + method,
@@ -343,8 +343,8 @@ def _fit_message_limit(reply: Message) -> Message:
                 service.ClearField("changes")
     if reply.ByteSize() > MESSAGE_BYTES_MAX:
         raise ResourceExhausted(
-            f"the reply has {reply.ByteSize()} bytes; the limit is {MESSAGE_BYTES_MAX}",
-            hint="ask for less at once: one project, one service",
+            f"the response has {reply.ByteSize()} bytes; the limit is {MESSAGE_BYTES_MAX}",
+            hint="request less at once: one project, one service",
         )
     return reply
 
@@ -373,7 +373,7 @@ def leader_error(failure: grpc.aio.AioRpcError) -> DrayError:
         grpc.StatusCode.UNAVAILABLE,
         grpc.StatusCode.DEADLINE_EXCEEDED,
     ):
-        return Unavailable(f"the leader does not answer: {error.message}", hint="try again")
+        return Unavailable(f"the leader does not respond: {error.message}", hint="try again")
     return error
 
 
@@ -409,7 +409,7 @@ def _check_header(snapshot: Snapshot, cluster_id: bytes, version: str) -> None:
         if expected != snapshot.cluster.cluster_id:
             raise FailedPrecondition(
                 f"this is cluster {snapshot.cluster.cluster_id}, not {expected}",
-                hint="name a scheduler of the cluster that you mean with --host",
+                hint="pass a scheduler of the intended cluster with --host",
             )
     minimum = snapshot.cluster.min_version
     if version and minimum and _parse_version(version) < _parse_version(minimum):

@@ -125,7 +125,7 @@ class LargeProjects:
         if len(records) > PAGE_ITEMS_MAX or size_bytes > MESSAGE_BYTES_MAX - PART_BYTES:
             raise ResourceExhausted(
                 f"project {request.project} is larger than one message",
-                hint="GetLargeProject returns it in parts; newer clients ask for them",
+                hint="GetLargeProject returns it in parts; upgrade the client",
             )
         result = await self._reads.get_project(request)
         if request.without_environment:
@@ -175,7 +175,7 @@ async def _receive_project(first: Any, requests: AsyncIterator[Any]) -> tuple[Pr
         if size_bytes > PROJECT_BYTES_MAX:
             raise ResourceExhausted(
                 f"project {parts[0].name} has more than {PROJECT_BYTES_MAX} bytes",
-                hint="make several projects of it",
+                hint="split it into several projects",
             )
         digest.update(request.SerializeToString(deterministic=True))
         parts.append(await asyncio.to_thread(_parse_part, request.more))

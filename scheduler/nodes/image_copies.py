@@ -51,7 +51,7 @@ class ImageCopies:
                         yield piece
             except DrayError as error:
                 if has_begun:
-                    raise Unavailable(f"the copy broke off: {error.message}") from error
+                    raise Unavailable(f"the copy was interrupted: {error.message}") from error
                 failure = failure if error.code in _IMAGE_MISSING_CODES else error.message
             if has_begun:
                 return

@@ -45,9 +45,7 @@ async def announce_migration(
                 node_id for node_id in waiting if _send_rejoin(snapshot, move, streams, node_id)
             ]
             sent_tokens |= dict.fromkeys(notified, move.token)
-            log.info(
-                "nodes told where the cluster goes", address=move.scheduler, count=len(notified)
-            )
+            log.info("nodes notified of the migration", address=move.scheduler, count=len(notified))
             await clock.sleep(_POLL_INTERVAL_S)  # let messages in flight arrive
             revision = snapshot.mod_revisions[MOVING]
             compare = Compare(MOVING, CompareField.MOD_REVISION, revision)
@@ -55,7 +53,7 @@ async def announce_migration(
         except Unavailable:  # the mirror is resyncing
             continue
         except DrayError as error:
-            log.warning("nodes are told again where the cluster goes", error=str(error))
+            log.warning("cannot notify nodes of the migration; retrying", error=str(error))
 
 
 def _send_rejoin(

@@ -43,9 +43,10 @@ RELAY_OPEN_TIMEOUT_S: Final = 5.0
 class NodeRelay:
     """One call of a user, carried to a node. `serve` is called by the node's side."""
 
-    def __init__(self, node_id: NodeId) -> None:
+    def __init__(self, node_id: NodeId, node_name: str) -> None:
         """Make a relay that the node has not opened yet."""
         self.node_id = node_id
+        self.node_name = node_name
         self.copied_bytes = 0
         self._grpc_context: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._closed = asyncio.Event()
@@ -120,7 +121,7 @@ class NodeRelay:
 
     def _connection_lost_error(self) -> Unavailable:
         return Unavailable(
-            f"node {self.node_id}, or the connection to it, was lost: the answer is incomplete",
+            f"node {self.node_name}, or the connection to it, was lost: the response is incomplete",
             hint="try again",
         )
 
@@ -155,9 +156,9 @@ class Relays:
         if len(self._active_relays) >= RELAYS_MAX:
             raise ResourceExhausted(
                 f"this scheduler already serves {RELAYS_MAX} logs, commands and copies",
-                hint="end some of them",
+                hint="close some of them",
             )
-        relay = NodeRelay(node_id)
+        relay = NodeRelay(node_id, streams.node_name_of(node_id))
         relay_id = self._random_bits(ID_BYTES * 8).to_bytes(ID_BYTES, "big")
         self._active_relays.add(relay)
         self._pending_by_id[relay_id] = relay
@@ -196,7 +197,7 @@ class Relays:
                 await relay.opened()
         except TimeoutError:
             raise Unavailable(
-                f"node {relay.node_id} did not open the relay within {RELAY_OPEN_TIMEOUT_S:g} s",
+                f"node {relay.node_name} did not open the relay within {RELAY_OPEN_TIMEOUT_S:g} s",
                 hint="the node is busy or cannot reach this scheduler a second time; try again",
             ) from None
 

@@ -179,8 +179,16 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             log=self._log,
             registered=self._registered_node_ids,
             expected=frozenset(snapshot.nodes) - down,
+            node_name_of=self._node_name_of,
         )
         return self._streams
+
+    def _node_name_of(self, node_id: NodeId) -> str:
+        """Return a node's name; its id if it is not registered, or the mirror is resyncing."""
+        with contextlib.suppress(Unavailable):
+            if (record := self._get_snapshot().nodes.get(node_id)) is not None:
+                return record.name
+        return node_id
 
     def _registered_node_ids(self) -> frozenset[NodeId]:
         """Return the registered nodes; the last known ones while the mirror resyncs."""
@@ -559,9 +567,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
     ) -> node_pb2.GetContentResponse:
         streams = self._current_streams()
         node_id = NodeId(id_text(request.node_id))
-        observations = streams.observations
-        if not observations.is_up(node_id) or observations.life(node_id) != request.life:
-            raise PermissionDenied(f"node {node_id} has no stream with life {request.life}")
+        _check_connected(streams, node_id, request.life)
         ref = from_proto(request.content, ContentRef, name="content")
         push = streams.pushes.get(node_id)
         allowed = {
@@ -570,7 +576,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             for content in parts.contents
         }
         if (request.project, ref) not in allowed:
-            raise PermissionDenied(f"no task of node {node_id} uses {ref.key} of {request.project}")
+            name = streams.node_name_of(node_id)
+            raise PermissionDenied(f"no task of node {name} uses {ref.key} of {request.project}")
         record = await self._read_content(request.project, ref)
         return node_pb2.GetContentResponse(content=record.content, salt=record.salt)
 
@@ -580,9 +587,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             node_id, task_id = NodeId(id_text(request.node_id)), TaskId(id_text(request.task_id))
             self._check_caller(context, node_id)
             streams = self._current_streams()
+            _check_connected(streams, node_id, request.life)
             observations = streams.observations
-            if not observations.is_up(node_id) or observations.life(node_id) != request.life:
-                raise PermissionDenied(f"node {node_id} has no stream with life {request.life}")
             infos = filter(None, map(observations.info, streams.connected()))
             platforms = {info.node_id: info.platform for info in infos}
             observed = observations.observed()
@@ -609,11 +615,21 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
             self._check_caller(context, NodeId(id_text(request.hello.node_id)))
             relay = self.relays.claim(request.hello)
         except TimeoutError:
-            await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED, "no RelayHello came")
+            await context.abort(
+                grpc.StatusCode.DEADLINE_EXCEEDED, "timed out waiting for a RelayHello"
+            )
         except DrayError as error:
             await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
         else:
             await relay.serve(context)
+
+
+def _check_connected(streams: NodeStreams, node_id: NodeId, life: int) -> None:
+    """Refuse a call from an incarnation of a node that has no stream."""
+    observations = streams.observations
+    if not observations.is_up(node_id) or observations.life(node_id) != life:
+        name = streams.node_name_of(node_id)
+        raise PermissionDenied(f"node {name} is not connected with boot number {life}")
 
 
 def _peer_host(context: Any) -> str:

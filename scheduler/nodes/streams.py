@@ -37,6 +37,7 @@ from dray.daemon.tasks import first_of
 from dray.errors import Unavailable
 from dray.model import Epoch
 from dray.names import NodeId, TaskId
+from dray.scheduler.nodes.core.condition_messages import describe_disconnected_node
 from dray.scheduler.nodes.core.observations import ConditionChange, Observations
 from dray.scheduler.nodes.core.outbox import Outbox
 from dray.scheduler.nodes.core.sessions import (
@@ -122,8 +123,8 @@ class NodeStreams:
     Attributes:
         epoch: The term.
         observations: What nodes reported.
-        granting: Answers nodes that run singletons.
-        opened_count: How many streams there have been: loops look at it before they look at nodes.
+        granting: Grants leases to nodes that run singletons.
+        opened_count: The number of streams opened so far; polling loops use it to detect new ones.
     """
 
     def __init__(
@@ -135,6 +136,7 @@ class NodeStreams:
         registered: Callable[[], frozenset[NodeId]],
         expected: Iterable[NodeId] = (),
         numbers: Iterable[int] = (),
+        node_name_of: Callable[[NodeId], str] = str,
     ) -> None:
         """Begin a term without streams.
 
@@ -145,8 +147,10 @@ class NodeStreams:
             registered: Returns the ids of all registered nodes.
             expected: Nodes that were not down when the term began.
             numbers: Numbers of the streams; by default from 1.
+            node_name_of: Returns a node's name for error messages; by default its id.
         """
         self.epoch = epoch
+        self.node_name_of = node_name_of
         started_s = clock.monotonic_s()
         self.observations = Observations(started_s, expected)
         self.granting = SingletonLeaseGranter(self.observations, started_s, clock)
@@ -382,7 +386,12 @@ class NodeStreams:
     def _send_or_raise(self, node_id: NodeId, message: Down) -> None:
         link = self._connection_of(node_id)
         if link is None:
-            raise Unavailable(f"node {node_id} has no stream to the leader")
+            reason = describe_disconnected_node(
+                self.node_name_of(node_id),
+                self.observations.condition_of(node_id),
+                self.observations.disconnected_for_s(node_id, self._clock.monotonic_s()),
+            )
+            raise Unavailable(reason, hint="see `dray node ls`")
         link.put(message)
 
     def _handle_event(self, event: Event) -> None:

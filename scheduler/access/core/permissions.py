@@ -191,13 +191,13 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
         if (identity.kind is IdentityKind.TOKEN) is (needed is Right.JOIN):
             return
         is_token = identity.kind is IdentityKind.TOKEN
-        text = "a token can only be used to join" if is_token else "you have joined already"
+        text = "a token can only be used to join" if is_token else "you have already joined"
         raise PermissionDenied(text)
     if identity.kind is IdentityKind.NODE:
         if needed is Right.OWN or (method in _OWN_NODE_RPCS and node == identity.name):
             return
         raise PermissionDenied(
-            "the certificate of a machine does not give access to the API",
+            "a node's certificate does not give access to the API",
             hint="log in: `dray login`, with a token of `dray user add`",
         )
     user = caller.user
@@ -208,7 +208,7 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
             raise PermissionDenied("a task may not do this")
         if not user.name:
             raise PermissionDenied(
-                "it is not known who deployed the service of this task, so it may only look",
+                "the user who deployed this task's service is unknown, so it has read-only access",
                 hint="`dray restart SERVICE` makes you its owner",
             )
         if caller.task.is_read_only:
@@ -219,7 +219,7 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
         )
         raise PermissionDenied(
             f"{user.name} is {_role_with_article(user.role)} and may not do this",
-            hint=f"it takes one of these roles: {allowed_roles}",
+            hint=f"it requires one of these roles: {allowed_roles}",
         )
     if user.role is not Role.DEPLOYER or needed is not Right.DEPLOY:
         return

@@ -27,7 +27,7 @@ __all__ = [
     "values_with_old_key",
 ]
 
-_KEY_DESCRIPTION = "the new key of the secrets"
+_KEY_DESCRIPTION = "the new secrets key"
 
 
 def first_record(sealer: Sealer) -> SealingRecord:
@@ -65,7 +65,7 @@ def resolve_keys(record: SealingRecord, keys: bytes) -> bytes:
             )
     if record.sealing not in known:
         raise FailedPrecondition(
-            "the secrets key was replaced while this scheduler was away",
+            "the secrets key was replaced while this scheduler was down",
             hint="copy the file that --secrets-key names from another manager",
         )
     numbers = (record.sealing, *(stored.number for stored in record.keys))

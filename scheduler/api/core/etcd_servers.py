@@ -32,7 +32,7 @@ def etcd_disk_text(where: str, *, is_own: bool) -> str:
         is_own: Whether etcd is managed by dray, which uses another data directory.
     """
     directory = OWN_FOLDER if is_own else ETCD_FOLDER
-    return f"disk full on {where}: etcd goes on by itself once {directory} has room"
+    return f"disk full on {where}: etcd resumes once {directory} has free space"
 
 
 def etcd_statuses(
@@ -68,7 +68,7 @@ def _member_status(
         problems.append(member.problem.removeprefix(f"{member.address}: "))
         if not disk_problem:
             unit, directory = ("dray-etcd", OWN_FOLDER) if is_own else ("etcd", ETCD_FOLDER)
-            problems.append(f"`journalctl -u {unit}` and `df {directory}` there tell more")
+            problems.append(f"`journalctl -u {unit}` and `df {directory}` on that host show more")
     if member.lacks_leader:
         problems.append(_NO_LEADER_MESSAGE)
     problems += [_describe_alarm(alarm, revision) for alarm in member.alarms]
@@ -96,7 +96,7 @@ def _describe_alarm(alarm: str, revision: int) -> str:
     if alarm != "NOSPACE":
         return f"etcd raises the alarm {alarm}: see `etcdctl alarm list`"
     return (
-        "its database has reached its quota and takes no writes: run "
+        "its database has reached its quota and rejects writes: run "
         f"`etcdctl compaction {revision}`, `etcdctl defrag --cluster --command-timeout=1m` and "
         "`etcdctl alarm disarm`"
     )

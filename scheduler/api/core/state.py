@@ -45,6 +45,7 @@ from dray.scheduler.api.core.drain_blockers import drain_blockers
 from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.api.core.stuck_runs import stuck_runs
 from dray.scheduler.api.core.task_warnings import crash_warning, node_warning, why_outdated
+from dray.scheduler.nodes.core.condition_messages import describe_condition
 from dray.scheduler.planning.reconcile import AssignedTask, NodeObservation, TaskIndex
 from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
 from dray.scheduler.planning.reconcile.failover import FAILOVER_DELAY
@@ -77,8 +78,8 @@ _CONDITION_REASONS: Final[Mapping[NodeCondition, str]] = {
     NodeCondition.READY: "",
     NodeCondition.ISOLATED: "it is connected to the leader, but no other node reaches it",
     NodeCondition.UNREACHABLE: "the leader no longer reaches it, but other nodes do",
-    NodeCondition.STALLED: "its kernel accepts connections, but no program answers",
-    NodeCondition.AGENT_DOWN: "its daemon has stopped, or the machine is restarting",
+    NodeCondition.STALLED: "its kernel accepts connections, but the daemon does not respond",
+    NodeCondition.AGENT_DOWN: "its daemon has stopped, or the host is rebooting",
     NodeCondition.DOWN: "neither the leader nor any other node reaches it",
     NodeCondition.UNKNOWN: "it is not connected to the leader, which cannot tell yet if it is down",
 }
@@ -397,7 +398,7 @@ class State:
         if record is None:
             return "its node was removed"
         condition = observation.condition if observation else NodeCondition.UNKNOWN
-        return f"node {record.name} is {condition.name.lower().replace('_', ' ')}"
+        return describe_condition(record.name, condition)
 
     # --- services and projects ---
 

@@ -31,7 +31,7 @@ def stuck_runs(
         is_late = now_unix_s >= record.created_unix_s + START_GRACE_S
         reason = next((task.reason for task in tasks if _is_stuck(task, is_late=is_late)), "")
         if reason:
-            remedy = f"`dray stop {key.project}/{key.service}` ends it"
+            remedy = f"`dray stop {key.project}/{key.service}` stops it"
             if is_outdated(record, job):
                 remedy = "the next scheduled run replaces it"
             yield f"run {run.number} is stuck: {reason}; {remedy}"

@@ -19,7 +19,7 @@ from dray.scheduler.planning.reconcile import NodeObservation
 __all__ = ["crash_warning", "node_warning", "why_outdated"]
 
 _CLEAN_EXIT_LOOP_WARNING = (
-    'it ends by itself and is restarted; if its work is done then, write restart: "no"'
+    'it exits with code 0 and is restarted; if it should run once, write restart: "no"'
 )
 
 

@@ -81,26 +81,26 @@ class NodeQueries:
             ):
                 async for message in relay.output():
                     if not isinstance(message, kind):
-                        raise PeerMisbehaved(f"node {record.name} sent an answer of another kind")
+                        raise PeerMisbehaved(f"node {record.name} sent an unexpected response")
                     responses.append(message)
         except TimeoutError as error:
             raise DeadlineExceeded(
-                f"node {record.name} did not answer within {RESPONSE_TIMEOUT_S:g} s",
+                f"node {record.name} did not respond within {RESPONSE_TIMEOUT_S:g} s",
                 retryable=False,
             ) from error
         except Unavailable as error:  # only the leader can ask it: a retry elsewhere does not help
             raise Unavailable(
-                f"node {record.name} cannot be asked: {error.message}",
+                f"cannot query node {record.name}: {error.message}",
                 retryable=False,
                 hint="see `dray node ls`",
             ) from error
         if not responses:
-            raise PeerMisbehaved(f"node {record.name} sent no answer")
+            raise PeerMisbehaved(f"node {record.name} sent no response")
         return responses
 
 
 def _any_ready_node(state: State) -> NodeRecord:
     record = next(state.ready_nodes(), None)
     if record is None:
-        raise Unavailable("no node is ready to be asked", hint="see `dray node ls`")
+        raise Unavailable("no node is ready", hint="see `dray node ls`")
     return record

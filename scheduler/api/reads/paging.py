@@ -101,7 +101,7 @@ class Paginator:
         match = _TOKEN_PATTERN.fullmatch(token)
         if match is None:
             raise InvalidRequest(
-                "page.page_token is not a token of dray", context={"field": "page.page_token"}
+                "page.page_token is not a valid page token", context={"field": "page.page_token"}
             )
         self._evict_expired_lists()
         number = int(match[2])

@@ -102,7 +102,7 @@ class Previews:
         plan = plan_moves(view, moves_max, MOVE_GOALS[goal], unmovable)
         names = {node_id: record.name for node_id, record in snapshot.nodes.items()}
         slots_by_node = _slots_by_node(snapshot)
-        reason = "empties a node" if goal is RebalanceGoal.COMPACT else "evens out the nodes"
+        reason = "empties a node" if goal is RebalanceGoal.COMPACT else "balances the nodes"
         actions = tuple(
             PlannedAction(
                 PlannedActionKind.MOVE,

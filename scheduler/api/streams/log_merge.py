@@ -288,7 +288,7 @@ def _no_tasks_message(query: LogQuery) -> str:
         names = [f"{names[0]}.{number}" for number in query.slots]
     return (
         f"{', '.join(names)} has no tasks, so there are no lines (see `dray ps`; `dray "
-        "explain` tells why something ended)"
+        "explain` shows why a task exited)"
     )
 
 

@@ -183,7 +183,7 @@ class StreamHandlers:
         async with self._environment.relays.open(node_id, OpenRelay(fetch_image=image)) as relay:
             async for progress in relay.output():
                 if not isinstance(progress, PullProgress):
-                    raise PeerMisbehaved("the node sent no progress of a pull")
+                    raise PeerMisbehaved("the node sent something other than pull progress")
                 reply = FetchImageResponse(header, progress.done_bytes, progress.total_bytes)
                 yield to_proto(reply, cluster_pb2.FetchImageResponse)
                 header = None
@@ -261,12 +261,12 @@ class StreamHandlers:
         self, node: str, relay_request: OpenRelay, kind: type[_V]
     ) -> AsyncIterator[tuple[ResponseHeader | None, _V]]:
         """Yield a node's responses, the first one with the response header."""
-        node_id = find_node(self._states.current().snapshot, node).node_id
+        record = find_node(self._states.current().snapshot, node)
         header: ResponseHeader | None = self._response_header()
-        async with self._environment.relays.open(node_id, relay_request) as relay:
+        async with self._environment.relays.open(record.node_id, relay_request) as relay:
             async for message in relay.output():
                 if not isinstance(message, kind):
-                    raise PeerMisbehaved("the node sent an answer of another kind")
+                    raise PeerMisbehaved(f"node {record.name} sent an unexpected response")
                 yield header, message
                 header = None
 
@@ -329,7 +329,7 @@ class StreamHandlers:
             try:
                 async for output in relay.output():
                     if not isinstance(output, ExecOutput):
-                        raise PeerMisbehaved("the node sent no output of a command")
+                        raise PeerMisbehaved("the node sent something other than command output")
                     sent = to_proto(output, stream_pb2.ExecOutput)
                     yield cluster_pb2.ExecResponse(output=sent)
             finally:
@@ -354,7 +354,7 @@ class StreamHandlers:
             try:
                 async for piece in relay.output():
                     if not isinstance(piece, bytes):
-                        raise PeerMisbehaved("the node sent no data of a connection")
+                        raise PeerMisbehaved("the node sent something other than connection data")
                     yield cluster_pb2.ForwardPortResponse(header=header, data=piece)
                     header = None
                 yield cluster_pb2.ForwardPortResponse(is_end=True)
@@ -584,7 +584,7 @@ async def _pump_port_data(requests: AsyncIterator[Any], relay: Relay) -> None:
                 await relay.end_input()
                 return
             if len(request.data) > CHUNK_BYTES_MAX:
-                raise InvalidRequest(f"a piece may have at most {CHUNK_BYTES_MAX} bytes")
+                raise InvalidRequest(f"a chunk may have at most {CHUNK_BYTES_MAX} bytes")
             await relay.send(request.data)
 
 
@@ -615,9 +615,9 @@ async def _send_archive(
         if node_result.done():
             return
         if request.WhichOneof("message") != "archive":
-            raise InvalidRequest("messages after the first must be pieces of an archive")
+            raise InvalidRequest("messages after the first must be chunks of an archive")
         if len(request.archive) > CHUNK_BYTES_MAX:
-            raise InvalidRequest(f"a piece may have at most {CHUNK_BYTES_MAX} bytes")
+            raise InvalidRequest(f"a chunk may have at most {CHUNK_BYTES_MAX} bytes")
         await relay.send(request.archive)
     await relay.end_input()
 

@@ -70,7 +70,7 @@ class Watches:
                 if leader is not None and not request.header.forwarded_by:
                     async for reply in self._middleware.stream_of_leader("Watch", request, leader):
                         yield reply
-                    raise Unavailable("the leader ended the watch", hint="watch again")
+                    raise Unavailable("the leader closed the watch", hint="watch again")
                 async for response in self._watch_locally(request, kinds):
                     yield to_proto(response, cluster_pb2.WatchResponse)
         except DrayError as error:

@@ -215,7 +215,9 @@ class Committer:
                 return outcome
             await self._wait_for_mirror(outcome.revision)
         raise RevisionConflict(
-            f"{self._limits.attempts_max} other writes came first", retryable=True, hint="try again"
+            f"the write conflicted with other writes {self._limits.attempts_max} times",
+            retryable=True,
+            hint="try again",
         )
 
     # --- inside ---
@@ -290,7 +292,7 @@ class Committer:
                 pending = Put(pending_key(draft.project), encode(change))
         except AmbiguousWrite as error:
             raise Unavailable(
-                f"the store does not answer; nothing of project {draft.project} was changed: "
+                f"etcd does not respond; nothing of project {draft.project} was changed: "
                 f"{error.message}"
             ) from error
         if self._clock.monotonic_s() - started_s > self._limits.ahead_s:
@@ -330,8 +332,8 @@ class Committer:
         if earlier is not None:
             return earlier
         raise AmbiguousWrite(
-            f"it is not known whether {intent.method} was carried out: {error.message}",
-            hint="repeat it with the same request id",
+            f"it is not known whether {intent.method} was applied: {error.message}",
+            hint="retry it with the same request id",
             context={"request_id": intent.request_id},
         ) from error
 

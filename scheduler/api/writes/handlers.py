@@ -120,7 +120,8 @@ class WriteHandlers:
             except _ContentsChangedError:
                 continue  # compare with what is there now
         raise RevisionConflict(
-            f"others are changing the contents of project {spec.name}", hint="try again"
+            f"concurrent writes are changing the configs or secrets of project {spec.name}",
+            hint="try again",
         )
 
     async def _apply(

@@ -74,7 +74,7 @@ def check_cluster_id(hello: Hello, cluster_id: str, cluster: ClusterRecord) -> R
     return Refused(
         RefusedReason.WRONG_CLUSTER,
         f"{hello.node.name} belongs to cluster {cluster_id}, and this is {cluster.cluster_id}: "
-        "give it the addresses of its own schedulers, or empty its data folder to join "
+        "give it the addresses of its own schedulers, or empty its data directory to join "
         "this one",
     )
 
@@ -147,7 +147,9 @@ def find_or_register(
         renewed = replace(record, labels=labels, by="")
         return Registration(renewed, Txn((compare,), (Put(key, encode(renewed)),)))
     remedy = (
-        "`dray join ADDRESS --token …` makes it" if has_authority else "empty its data folder for"
+        "`dray join ADDRESS --token …` makes it"
+        if has_authority
+        else "empty its data directory for"
     )
     if not hello.is_new and (was_removed or hello.generation == snapshot.cluster.generation):
         return Refused(
@@ -160,7 +162,7 @@ def find_or_register(
         return Refused(
             RefusedReason.NOT_REGISTERED,
             f"{info.name} ({info.node_id}) is not registered in this cluster, whose store was "
-            "restored or is another one; empty its data folder to join as a new node",
+            "restored or is another one; empty its data directory to join as a new node",
             _RETRY_DELAY_FOR_OPERATOR_S,
         )
     if has_authority and snapshot.nodes:
@@ -194,8 +196,8 @@ def register_new_node(
     if owner is not None:
         return Refused(
             RefusedReason.NAME_TAKEN,
-            f"the name {name} belongs to node {owner}: choose another --name, or remove that "
-            "node first",
+            f"the name {name} belongs to another node ({owner}): choose another --name, or "
+            "remove that node first",
             _RETRY_DELAY_FOR_OPERATOR_S,
         )
     numbers = range(subnet_count(cluster))
@@ -204,7 +206,7 @@ def register_new_node(
         limit = min(subnet_count(cluster), cluster.limits.nodes_max)
         return Refused(
             RefusedReason.CLUSTER_FULL,
-            f"the cluster has room for {limit} nodes: remove nodes that are gone for good",
+            f"the cluster is limited to {limit} nodes: remove unused ones with `dray node rm`",
             _RETRY_DELAY_FOR_OPERATOR_S,
         )
     record = NodeRecord(

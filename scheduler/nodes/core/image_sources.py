@@ -50,7 +50,8 @@ def image_sources(
     task = next((task for task in tasks if task.task_id == task_id), None)
     spec = None if task is None else _effective_spec_of(snapshot, task)
     if task is None or spec is None or node_id not in connected:
-        raise PermissionDenied(f"node {node_id} has no task {task_id}")
+        node = snapshot.nodes.get(node_id)
+        raise PermissionDenied(f"node {node.name if node else node_id} has no task {task_id}")
     image, node_platform = spec.pinned_image, connected[node_id]
     platform = image.platform or f"{node_platform.os}/{node_platform.architecture}"
     peers = [

@@ -243,6 +243,18 @@ class Observations:
         """Return whether a node's stream is up."""
         return node_id in self._connected_nodes
 
+    def condition_of(self, node_id: NodeId) -> NodeCondition:
+        """Return a node's condition as of the last tick."""
+        node = self._nodes.get(node_id)
+        return node.condition if node else NodeCondition.UNKNOWN
+
+    def disconnected_for_s(self, node_id: NodeId, now_s: float) -> float | None:
+        """Return the time since a node's stream was lost; None: it is up, or never was."""
+        node = self._nodes.get(node_id)
+        if node is None or node.stream.kind in (StreamKind.UP, StreamKind.NONE):
+            return None
+        return now_s - node.stream.since_s
+
     def leaving(self) -> list[NodeId]:
         """Return the connected nodes that announced that they leave permanently, sorted by id."""
         return sorted(

@@ -268,12 +268,12 @@ class Sessions:
             if info.life < incarnation and self._observations.is_up(node_id):
                 message = (
                     f"another daemon with the id of {info.name} is connected since a later boot "
-                    f"({incarnation} > {info.life}): give one of the two an empty data folder"
+                    f"({incarnation} > {info.life}): give one of the two an empty data directory"
                 )
                 self._observations.note_clone(node_id, message, event.now_unix_s)
                 refused = Refused(RefusedReason.CLONE, message, retry_after_s=30.0)
                 return [EndStream(event.stream, refused)]
-            replaced = f"{info.name} has connected again, with the later life {info.life}"
+            replaced = f"{info.name} has reconnected, with the later boot number {info.life}"
             clone = Refused(RefusedReason.CLONE, replaced) if info.life != incarnation else None
             effects.append(EndStream(existing, clone))
             self._forget_stream(existing)
@@ -323,7 +323,7 @@ class Sessions:
         if not is_partial or pings.is_resynced or self._observations.has_all(node_id):
             return []
         pings.is_resynced = True
-        return [SendMessage(event.stream, Resync("changes were reported before anything complete"))]
+        return [SendMessage(event.stream, Resync("a partial report arrived before a complete one"))]
 
     def _handle_closed(self, stream: StreamNumber, now_s: float) -> list[Effect]:
         node_id = self._node_of.get(stream)

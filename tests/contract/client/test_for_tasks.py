@@ -93,7 +93,7 @@ async def test_tasks_of_nobody_may_look() -> None:
         record = made.first.mirror.snapshot.services[key]
         await made.write(Put(keys.service_key(key), encode(replace(record, by=""))))
         assert (await client.list_services()).services
-        with pytest.raises(PermissionDenied, match="it is not known who deployed"):
+        with pytest.raises(PermissionDenied, match="service is unknown, so it has read-only"):
             await client.scale_services("shop", {"none": 2})
 
 
@@ -120,9 +120,9 @@ async def test_other_tasks_give_no_access() -> None:
     async with applied() as (made, _, node):
         for task in (TASKS["none"], task_id(9)):
             async with made.client(tls=node, for_task=task) as client:
-                with pytest.raises(PermissionDenied, match="not come from a task of this machine"):
+                with pytest.raises(PermissionDenied, match="not come from a task of this node"):
                     await client.list_nodes()
         await made.assign({1: [], 2: [a_task(1, a_slot(1, "all"))]})
         async with made.client(tls=node, for_task=TASKS["all"]) as client:
-            with pytest.raises(PermissionDenied, match="not come from a task of this machine"):
+            with pytest.raises(PermissionDenied, match="not come from a task of this node"):
                 await client.list_nodes()

@@ -131,5 +131,5 @@ async def test_a_stuck_run_is_a_problem_of_its_job() -> None:
         made.lead()
         service = (await client.get_service("shop", "backup")).service
         assert service.problems == (
-            "run 1 is stuck: no such image; `dray stop shop/backup-run-1` ends it",
+            "run 1 is stuck: no such image; `dray stop shop/backup-run-1` stops it",
         )

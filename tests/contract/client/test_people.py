@@ -175,7 +175,7 @@ async def test_tokens_for_machines(authority, admin, eve):
     async with administered(authority, admin) as made:
         text = (await admin.does("token", "create", "--manager")).strip()
         status, _, err = await eve.run("login", str(made.first.address), "--token", text)
-        assert (status, "this token is for machines" in err) == (1, True)
+        assert (status, "this token is for nodes" in err) == (1, True)
         (listed,) = json.loads(await admin.does("token", "ls", "--format", "json"))
         assert (listed["kind"], listed["uses_left"]) == ("manager", None)
         await admin.does("token", "rm", listed["id"])

@@ -60,7 +60,7 @@ async def test_what_the_only_scheduler_says_is_not_taken_for_silence() -> None:
     async with cluster(1) as made:
         limits = ClientLimits(call_s=0.5, attempt_s=0.5, unreachable_s=0.2)
         async with Client([made.first.address], limits=limits) as client:
-            with pytest.raises(Unavailable, match="no node is ready to be asked"):
+            with pytest.raises(Unavailable, match="no node is ready"):
                 await client.explain_dns(DnsQuery("web"))
 
 

@@ -267,12 +267,12 @@ async def test_a_node_speaks_for_itself_alone() -> None:
             for tls in (second, made.shown_by(IdentityKind.USER, "root")):
                 async with made.node(tls, 1) as other:
                     refused = (await other.hello()).refused
-                    assert "not of node" in refused.message
+                    assert "not to node" in refused.message
                     assert refused.reason == node_pb2.REFUSED_REASON_NOT_REGISTERED
                 async with client_channel(made.address, tls, has_own_connection=True) as channel:
                     stub = node_pb2_grpc.NodeServiceStub(channel)
                     asked = node_pb2.GetContentRequest(node_id=id_bytes(node_id(1)), life=1)
-                    with pytest.raises(grpc.aio.AioRpcError, match="not of node") as caught:
+                    with pytest.raises(grpc.aio.AioRpcError, match="not to node") as caught:
                         await stub.GetContent(asked)
                     assert caught.value.code() is grpc.StatusCode.PERMISSION_DENIED
                     relay = stub.Relay()

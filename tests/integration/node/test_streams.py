@@ -495,7 +495,7 @@ async def test_a_relay_that_is_lost_says_so(how: str) -> None:
 async def test_a_relay_needs_a_node_and_a_leader() -> None:
     """Without either it is refused at once."""
     async with leading() as (cluster, _):
-        with pytest.raises(Unavailable, match="has no stream"):
+        with pytest.raises(Unavailable, match="is not connected to the leader"):
             async with cluster.service.relays.open(node_id(1), OpenRelay(logs=LogQuery("shop"))):
                 raise AssertionError("opened")
         cluster.service.end()

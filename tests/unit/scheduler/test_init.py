@@ -138,7 +138,7 @@ async def test_a_run_under_way_at_the_backup_does_not_run_again() -> None:
 @pytest.mark.parametrize(
     ("ranges", "text"),
     [
-        (Ranges("10.192.0.0/23"), "no room for 2 nodes with a /23 each; use a /22"),
+        (Ranges("10.192.0.0/23"), "is too small for 2 nodes with a /23 each; use a /22"),
         (
             Ranges("10.192.0.1/11"),
             "10.192.0.1/11 does not start at a network address; 10.192.0.0/11 does",
@@ -149,7 +149,7 @@ async def test_a_run_under_way_at_the_backup_does_not_run_again() -> None:
         (Ranges(vip_range_cidr="10.200.0.0/16"), "10.192.0.0/11 and 10.200.0.0/16 overlap"),
         (Ranges(vip_range_cidr="10.224.0.0/25"), "too small: use a /24"),
         (Ranges(node_prefix_length=30), "a node's subnet can be a /20 to /27, not a /30"),
-        (Ranges("10.0.0.0/30", "10.0.0.0/30"), "no room.*too small.*overlap"),
+        (Ranges("10.0.0.0/30", "10.0.0.0/30"), "too small for 2 nodes.*too small.*overlap"),
     ],
     ids=range(9),
 )

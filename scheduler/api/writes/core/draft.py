@@ -86,5 +86,5 @@ def check_revision(what: str, asked: int | None, found: int) -> None:
     else:
         text = f"{what} is at revision {found}, not {asked}"
     raise RevisionConflict(
-        text, hint="read it again, then repeat your change", context={"revision": str(found)}
+        text, hint="read it again, then retry your change", context={"revision": str(found)}
     )

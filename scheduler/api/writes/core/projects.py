@@ -248,7 +248,7 @@ def _refuse_removal_in_use(
 ) -> None:
     for section, used in _entries_used_by_services(services).items():
         if in_use := sorted(_removed_in_section(wanted, section) & used.keys()):
-            by = "service" if is_for_long else "tasks that are ending of service"
+            by = "service" if is_for_long else "stopping tasks of service"
             raise FailedPrecondition(
                 f"{section}.{in_use[0]} is in use by {by} {used[in_use[0]]}",
                 retryable=not is_for_long,

@@ -84,7 +84,7 @@ def stop_run(snapshot: Snapshot, project: str, name: str, call: WriteContext) ->
     compares = (_compare_unchanged(snapshot, service_key(key)),)
     if run.stopped:
         return Draft(compares, (), snapshot, StopRunResponse(), project)
-    stopped = dataclasses.replace(run, stopped=f"{call.by or 'somebody'} stopped it")
+    stopped = dataclasses.replace(run, stopped=f"{call.by or 'a user'} stopped it")
     dray = dataclasses.replace(record.spec.dray, run=stopped)
     stopped_record = dataclasses.replace(record, spec=dataclasses.replace(record.spec, dray=dray))
     after = dataclasses.replace(snapshot, services={**snapshot.services, key: stopped_record})
@@ -139,6 +139,6 @@ def _check_concurrent_runs(snapshot: Snapshot, job: ServiceKey) -> None:
     count = sum(run is not None and run.job == job.service for run in runs)
     if count >= RUNS_MAX:
         raise ResourceExhausted(
-            f"{count} runs of {job.project}/{job.service} are under way; the limit is {RUNS_MAX}",
+            f"{count} runs of {job.project}/{job.service} are in progress; the limit is {RUNS_MAX}",
             hint="see `dray jobs`",
         )

@@ -313,7 +313,7 @@ class _ProjectWrite:
                 static[address] = owner
         if len(static) > _STATIC_ADDRESSES_MAX:
             raise ResourceExhausted(
-                f"{len(static)} addresses that files name (`ipv4_address`) change at once; "
+                f"{len(static)} static addresses (`ipv4_address`) change at once; "
                 f"the limit is {_STATIC_ADDRESSES_MAX}",
                 hint="deploy some of the services first: `dray up SERVICE…`",
             )

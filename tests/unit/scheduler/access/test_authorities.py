@@ -65,5 +65,5 @@ def test_the_older_ones_go_when_it_signs() -> None:
 def test_there_is_a_limit() -> None:
     """Each one is checked at every handshake."""
     many = replace(stored(), authority=AuthorityRecord((FIRST,) * 8))
-    with pytest.raises(FailedPrecondition, match="8 authorities already"):
+    with pytest.raises(FailedPrecondition, match="8 CAs already"):
         ca_rotation.replace(many, SECOND, OF_STORE, at(1_000.0))

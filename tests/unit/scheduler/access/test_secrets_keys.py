@@ -79,7 +79,7 @@ def test_each_step_leaves_everything_readable() -> None:
     assert last.sealing is not None
     for file in (NEW + OLD, NEW):
         assert resolve_keys(last.sealing, file) == NEW
-    with pytest.raises(FailedPrecondition, match="while this scheduler was away"):
+    with pytest.raises(FailedPrecondition, match="while this scheduler was down"):
         resolve_keys(last.sealing, OLD)
 
 

@@ -28,7 +28,7 @@ def test_more_replicas_than_the_cluster_has_addresses_are_refused() -> None:
     three = a_snapshot(nodes=[a_node(number) for number in (1, 2, 3)])
     check_replica_capacity(three, "shop", [a_service(replicas=1524)])
     with pytest.raises(
-        InvalidRequest, match="99999 replicas of shop/web: the cluster has room for 1524"
+        InvalidRequest, match="99999 replicas of shop/web: the cluster has capacity for 1524"
     ):
         check_replica_capacity(three, "shop", [a_service(replicas=99_999)])
     check_replica_capacity(a_snapshot(), "shop", [a_service(replicas=99_999)])

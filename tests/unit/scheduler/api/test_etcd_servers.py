@@ -58,7 +58,7 @@ def test_a_full_disk_is_told_with_the_name_of_its_node(host: str) -> None:
     found = status(silent(host), a_ready(FULL), here=ADDRESS)
     assert not found.is_healthy
     assert found.problems == (
-        "disk full on n2: etcd goes on by itself once /var/lib/etcd has room",
+        "disk full on n2: etcd resumes once /var/lib/etcd has free space",
         "no connection",
     )
 
@@ -78,7 +78,7 @@ def test_the_folder_of_an_etcd_that_dray_runs_is_named() -> None:
     store = StoreStatus((silent(),), StoreRevision(812))
     (full,) = etcd_statuses(store, state, ADDRESS, "n2", is_own=True)
     (other,) = etcd_statuses(store, state, "", "", is_own=True)
-    assert full.problems[0].endswith("once /var/lib/dray/manager/etcd has room")
+    assert full.problems[0].endswith("once /var/lib/dray/manager/etcd has free space")
     assert "`journalctl -u dray-etcd` and `df /var/lib/dray/manager/etcd`" in other.problems[1]
 
 

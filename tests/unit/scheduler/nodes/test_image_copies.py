@@ -44,5 +44,5 @@ async def test_only_a_missing_image_is_final() -> None:
         await copy([NotFound("no")], [Unimplemented("old")])
     with pytest.raises(Unavailable, match="gone"):
         await copy([Unavailable("gone")], [NotFound("no")])
-    with pytest.raises(Unavailable, match="broke off"):
+    with pytest.raises(Unavailable, match="was interrupted"):
         await copy([b"a", NotFound("removed")], [b"b"])

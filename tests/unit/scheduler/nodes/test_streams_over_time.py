@@ -1,4 +1,4 @@
-"""The leader's streams when its clock is set, and when a second host claims a node's id."""
+"""The leader's streams when its clock is set, a host claims a node's id, or a node is gone."""
 
 import asyncio
 from dataclasses import replace
@@ -8,6 +8,8 @@ import pytest
 from dray.clock import ManualClock
 from dray.cluster.node_messages import (
     AttemptReports,
+    Goodbye,
+    GoodbyeKind,
     Hello,
     NodeConfig,
     Ping,
@@ -16,6 +18,7 @@ from dray.cluster.node_messages import (
     Welcome,
 )
 from dray.daemon.log import get_logger
+from dray.errors import Unavailable
 from dray.model import AttemptReport, AttemptState, ClusterRecord, Epoch, FaultKind, NodeRecord
 from dray.scheduler.nodes.streams import CLONE_CHECK_TIMEOUT_S, NodeStreams
 from tests.builders import CLUSTER_ID, an_id, an_info, node_id, task_id
@@ -26,7 +29,11 @@ NODE, ADDRESS, ELSEWHERE = node_id(1), "192.0.2.2", "192.0.2.3"
 async def connect(clock, host=ADDRESS):
     """Return the streams of a leader, and the link of its one node."""
     streams = NodeStreams(
-        Epoch(1, 2), clock=clock, log=get_logger(__name__), registered=lambda: frozenset({NODE})
+        Epoch(1, 2),
+        clock=clock,
+        log=get_logger(__name__),
+        registered=lambda: frozenset({NODE}),
+        node_name_of={NODE: "n1", node_id(2): "n2"}.get,
     )
     info = replace(an_info(1), boot_id="original", advertise_address=ADDRESS)
     config = NodeConfig(NodeRecord(NODE, CLUSTER_ID, "n1", "10.192.0.0/23"))
@@ -91,3 +98,43 @@ async def test_the_host_with_the_nodes_address_is_the_original():
     assert await streams.find_original(NODE, "back", ADDRESS) == ""
     assert (await link.next()).reason is RefusedReason.CLONE
     assert streams.connected() == []
+
+
+@pytest.mark.parametrize(
+    ("goodbye", "elapsed_s", "message"),
+    [
+        (GoodbyeKind.SHUTDOWN, 250.0, "node n1 is down (last seen 4 min ago)"),
+        (
+            GoodbyeKind.RESTART,
+            7_300.0,
+            "node n1 is not connected to the leader (last seen 2 h ago)",
+        ),
+        (
+            GoodbyeKind.REBOOT,
+            20.0,
+            (
+                "the dray daemon on n1 is not running; its containers may still be "
+                "(last seen 20 s ago)"
+            ),
+        ),
+    ],
+)
+async def test_a_call_to_a_disconnected_node_names_it(goodbye, elapsed_s, message):
+    """The error has the node's name, its condition and when it was last connected."""
+    clock = ManualClock()
+    streams, link = await connect(clock)
+    streams.receive(link, Goodbye(goodbye))
+    streams.closed(link)
+    await clock.advance(elapsed_s)
+    streams.tick()
+    with pytest.raises(Unavailable) as raised:
+        await streams.remove_orphans(NODE, ())
+    assert raised.value.message == message
+
+
+async def test_a_node_that_never_connected_has_no_last_seen_time():
+    """A new leader does not know when its predecessor saw the node."""
+    streams, _ = await connect(ManualClock())
+    with pytest.raises(Unavailable) as raised:
+        await streams.remove_orphans(node_id(2), ())
+    assert raised.value.message == "node n2 is not connected to the leader"

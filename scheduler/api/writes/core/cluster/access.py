@@ -85,11 +85,11 @@ def add_token(
     token, now = record.token, call.now_unix_s
     ttl_s = TOKEN_TTL_DEFAULT_S if ttl_s is None else ttl_s
     if not _TOKEN_TTL_MIN_S <= ttl_s <= _TOKEN_TTL_MAX_S:
-        raise InvalidRequest("a token lasts between a minute and 30 days")
+        raise InvalidRequest("a token's TTL must be between 1 minute and 30 days")
     if uses_max is not None and not 1 <= uses_max <= _TOKEN_USES_MAX:
         raise InvalidRequest(f"a token can be used 1 to {_TOKEN_USES_MAX} times")
     if (token.kind is TokenKind.USER) is not bool(token.user):
-        raise InvalidRequest("a token for a person names the user, one for machines none")
+        raise InvalidRequest("a user token must name a user, and a node token must not")
     if token.user and token.user not in snapshot.users:
         raise NotFound("there is no such user", hint="`dray user add` adds them first")
     if uses_max is None and token.kind is TokenKind.USER:
@@ -169,11 +169,11 @@ def check_node_name(snapshot: Snapshot, node_id: str, name: str) -> None:
         InvalidRequest: It has no name.
     """
     if not name or len(name) > 63:
-        raise InvalidRequest("a machine's name must have 1 to 63 characters")
+        raise InvalidRequest("a node's name must have 1 to 63 characters")
     owner = snapshot.node_names.get(name)
     if owner is not None and owner != NodeId(node_id):
         raise AlreadyExists(
-            f"another machine of this cluster is called {name}",
+            f"another node of this cluster is named {name}",
             hint=(
                 "join with --name, or remove the other one if it no longer exists: `dray node "
                 f"rm {name}`"

@@ -43,7 +43,7 @@ def replace(snapshot: Snapshot, new: SigningKey, of_store: SigningKey, call: Wri
     record = _authority_record(snapshot)
     if len(record.cluster) >= _CAS_MAX:
         raise FailedPrecondition(
-            f"there are {_CAS_MAX} authorities already",
+            f"there are {_CAS_MAX} CAs already",
             hint="stop trusting the older ones: `dray authority replace --finish`",
         )
     changed = dataclasses.replace(record, cluster=(new, *record.cluster))
@@ -82,12 +82,12 @@ def retire(
     active = active_cas(record, call.now_unix_s)
     if active[0] != record.cluster[0]:
         raise FailedPrecondition(
-            "the new authority does not sign yet", retryable=True, hint="try again in 10 s"
+            "the new CA does not sign yet", retryable=True, hint="try again in 10 s"
         )
     dependents = find_old_ca_dependents(snapshot, observed, call.now_unix_s)
     if caller in dependents.users:
         raise FailedPrecondition(
-            "you would lock yourself out: your certificate is from an older authority",
+            "you would lock yourself out: your certificate is from an older CA",
             hint="get a new one first: `dray context renew`",
         )
     if dependents.nodes and not force:
@@ -96,14 +96,14 @@ def retire(
             f" and {more} more" if more > 0 else ""
         )
         raise FailedPrecondition(
-            f"these machines have no certificate from the new authority yet: {names}",
-            hint="connected machines get one within 5 minutes; with `--force` the others have to "
+            f"these nodes have no certificate from the new CA yet: {names}",
+            hint="connected nodes get one within 5 minutes; with `--force` the others have to "
             "join again",
         )
     is_store_replaced = len(record.store) > 1
     if is_store_replaced and (lagging := (*managers_on_old_ca(snapshot), *away)) and not force:
         raise FailedPrecondition(
-            f"etcd has no certificate from its new authority yet on: {', '.join(lagging)}",
+            f"etcd has no certificate from its new CA yet on: {', '.join(lagging)}",
             hint="running managers get one within seconds; with `--force` those that are offline "
             "have to join again",
         )
@@ -123,7 +123,7 @@ def retire(
 
 
 def _authority_record(snapshot: Snapshot) -> AuthorityRecord:
-    assert snapshot.authority is not None, "certificates without an authority"
+    assert snapshot.authority is not None, "certificates without a CA"
     return snapshot.authority
 
 

@@ -21,6 +21,7 @@ from dray.model import (
 )
 from dray.scheduler.api.core.lookup import find_node, refuse_damaged
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.nodes.core.condition_messages import describe_condition
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
     KEYRING,
@@ -123,8 +124,8 @@ def remove_node(
     if not force and condition is not NodeCondition.DOWN:
         will_be_down = condition in (NodeCondition.AGENT_DOWN, NodeCondition.STALLED)
         raise FailedPrecondition(
-            f"node {record.name} is {condition.name.lower().replace('_', ' ')}, not down",
-            hint="it counts as down half a minute after its daemon has stopped: try again then"
+            f"cannot remove a node that is not down: {describe_condition(record.name, condition)}",
+            hint="it counts as down 30 s after its daemon has stopped: retry then"
             if will_be_down
             else "stop its daemon first, or use --force: the data of its volumes is then lost",
         )

@@ -69,7 +69,7 @@ def update(snapshot: Snapshot, change: RebalancingChange, call: WriteContext) ->
             context={"field": "settings"},
         )
     revision = snapshot.mod_revisions.get(REBALANCING, StoreRevision(0))
-    check_revision("the settings of rebalancing", call.if_revision, revision)
+    check_revision("the rebalancing configuration", call.if_revision, revision)
     record = snapshot.rebalancing or RebalancingRecord()
     after = dataclasses.replace(record, settings=settings or record.settings)
     if change.start is not None:
@@ -105,7 +105,7 @@ def describe_rebalance_run(snapshot: Snapshot, run: MovesRun) -> RebalanceRun:
             move.slot,
             names.get(move.from_node, ""),
             names.get(move.to_node, ""),
-            "its successor does not run" if move.is_given_up else "",
+            "its replacement is not running" if move.is_given_up else "",
         )
         for move in run.moves
     )

@@ -162,7 +162,7 @@ def _check_address_is_free(
     if is_old:
         hint = (
             f"revision {needed[address]} of {holder.service} uses it, and still runs or may "
-            f"come back: try again when its rollout has ended, or {hint}"
+            f"come back: try again when its rollout has finished, or {hint}"
         )
     named = (
         attachment.network

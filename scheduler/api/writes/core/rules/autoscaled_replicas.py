@@ -60,7 +60,7 @@ def check_autoscale_bounds(service: ServiceSpec, replicas: int) -> None:
         raise FailedPrecondition(
             f"{service.name} is scaled automatically, from {bounds.replicas_min} to "
             f"{bounds.replicas_max} replicas",
-            hint="ask for a number between them, or change x-dray.autoscale in the file",
+            hint="choose a number in that range, or change x-dray.autoscale in the file",
             context={"field": "replicas"},
         )
 

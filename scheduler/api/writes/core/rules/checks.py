@@ -132,8 +132,8 @@ def check_replica_capacity(
         if nodes and service.mode.replicas > replicas_max:
             raise InvalidRequest(
                 f"{service.mode.replicas} replicas of {project}/{service.name}: the cluster has "
-                f"room for {replicas_max} ({per_node} on each of {nodes} "
+                f"capacity for {replicas_max} ({per_node} on each of {nodes} "
                 f"{'node' if nodes == 1 else 'nodes'})",
-                hint=f"ask for at most {replicas_max}, or add nodes first",
+                hint=f"request at most {replicas_max}, or add nodes first",
                 context={"field": f"services.{service.name}.deploy.replicas"},
             )
