@@ -27,8 +27,8 @@ _CLIENT_LIFETIME_S: Final = 600.0  # then it is replaced, to pick up renewed cer
 _LEADER_TIMEOUT_S: Final = 20.0  # an election takes 3 to 8 s
 _POLL_INTERVAL_S: Final = 0.25
 _CONCURRENT_FETCHES_MAX: Final = 16  # projects that are fetched at the same time
-_REVISIONS_MAX: Final = 1_000  # kept in memory
-_REPORTS_MAX: Final = 100_000
+_CACHED_REVISIONS_MAX: Final = 1_000  # kept in memory
+_CACHED_REPORTS_MAX: Final = 100_000
 
 
 class Connector(Protocol):
@@ -45,12 +45,12 @@ class Connector(Protocol):
         """Return the connector for reconnecting; `host` is the last scheduler used. Blocks."""
 
 
-class _Reply(Protocol):
+class _ResponseWithHeader(Protocol):
     @property
     def header(self) -> ResponseHeader: ...
 
 
-_R = TypeVar("_R", bound=_Reply)
+_ResponseT = TypeVar("_ResponseT", bound=_ResponseWithHeader)
 
 
 @dataclass(slots=True)
@@ -70,12 +70,12 @@ class Cluster:
         """Connect on first use."""
         self._connector = connector
         self._clock = clock
-        self._newest: _SharedClient | None = None
-        self._connecting = asyncio.Lock()
-        self._record: ClusterRecord | None = None
-        self._projects: dict[str, StoredProject] = {}
-        self._revisions: dict[tuple[ServiceKey, int], ServiceRecord] = {}
-        self._reports: dict[TaskId, AttemptReport] = {}
+        self._current_client: _SharedClient | None = None
+        self._connect_lock = asyncio.Lock()
+        self._cluster_record: ClusterRecord | None = None
+        self._projects_by_name: dict[str, StoredProject] = {}
+        self._cached_revisions: dict[tuple[ServiceKey, int], ServiceRecord] = {}
+        self._last_reports_by_task: dict[TaskId, AttemptReport] = {}
 
     # --- connections ---
 
@@ -91,12 +91,12 @@ class Cluster:
             raise
         finally:
             shared.users -= 1
-            if shared is not self._newest and not shared.users:
+            if shared is not self._current_client and not shared.users:
                 await shared.stack.aclose()
 
     async def _get_shared_client(self) -> _SharedClient:
-        async with self._connecting:
-            old, now_s = self._newest, self._clock.monotonic_s()
+        async with self._connect_lock:
+            old, now_s = self._current_client, self._clock.monotonic_s()
             if old is not None and now_s < old.until_s:
                 return old
             if old is not None:
@@ -104,20 +104,20 @@ class Cluster:
                 self._connector = await asyncio.to_thread(self._connector.refresh, host)
             stack = contextlib.AsyncExitStack()
             client = await stack.enter_async_context(self._connector.connect())
-            self._newest = _SharedClient(client, stack, now_s + _CLIENT_LIFETIME_S)
+            self._current_client = _SharedClient(client, stack, now_s + _CLIENT_LIFETIME_S)
             if old is not None and not old.users:
                 await old.stack.aclose()
-            return self._newest
+            return self._current_client
 
     async def close(self) -> None:
         """Close the client."""
-        if self._newest is not None:
-            await self._newest.stack.aclose()
-            self._newest = None
+        if self._current_client is not None:
+            await self._current_client.stack.aclose()
+            self._current_client = None
 
     # --- reading ---
 
-    async def observed(self, call: Callable[[], Awaitable[_R]]) -> _R:
+    async def observed(self, call: Callable[[], Awaitable[_ResponseT]]) -> _ResponseT:
         """Repeat a call until its response includes observed task state, which needs a leader.
 
         Raises:
@@ -135,10 +135,10 @@ class Cluster:
 
     async def record(self, client: Client) -> ClusterRecord:
         """Return the cluster's record, fetched once."""
-        if self._record is None:
-            self._record = (await client.get_cluster_info()).cluster
-        assert self._record is not None
-        return self._record
+        if self._cluster_record is None:
+            self._cluster_record = (await client.get_cluster_info()).cluster
+        assert self._cluster_record is not None
+        return self._cluster_record
 
     async def projects(self, client: Client) -> Sequence[StoredProject]:
         """Return all projects; only those that have changed are fetched."""
@@ -157,15 +157,15 @@ class Cluster:
 
         listed = (await client.list_projects()).projects
         kept = {
-            project.name: self._projects[project.name]
+            project.name: self._projects_by_name[project.name]
             for project in listed
-            if project.name in self._projects
-            and self._projects[project.name].project.revision == project.revision
+            if project.name in self._projects_by_name
+            and self._projects_by_name[project.name].project.revision == project.revision
         }
         missing = [project.name for project in listed if project.name not in kept]
         fetched = await asyncio.gather(*map(fetch, missing))
         projects = kept | {stored.spec.name: stored for stored in fetched if stored is not None}
-        self._projects = projects
+        self._projects_by_name = projects
         return [projects[name] for name in sorted(projects)]
 
     async def names(self, client: Client) -> Callable[[str], ProjectNames]:
@@ -180,16 +180,16 @@ class Cluster:
         if number in (0, newest.revision):
             return newest
         key = (ServiceKey(newest.project, newest.spec.name), number)
-        if key not in self._revisions:
+        if key not in self._cached_revisions:
             try:
                 reply = await client.get_service(newest.project, newest.spec.name, number)
             except NotFound:
                 return newest
             assert reply.service is not None
-            if len(self._revisions) >= _REVISIONS_MAX:
-                self._revisions.clear()
-            self._revisions[key] = reply.service.record
-        return self._revisions[key]
+            if len(self._cached_revisions) >= _CACHED_REVISIONS_MAX:
+                self._cached_revisions.clear()
+            self._cached_revisions[key] = reply.service.record
+        return self._cached_revisions[key]
 
     def with_last_reports(self, tasks: Sequence[Task]) -> list[Task]:
         """Return the tasks, filling in the last known report where the current one is missing.
@@ -200,10 +200,10 @@ class Cluster:
         completed = []
         for task in tasks:
             if task.task_id is not None and task.observed is not None:
-                if len(self._reports) >= _REPORTS_MAX:
-                    self._reports.clear()
-                self._reports[task.task_id] = task.observed
-            elif task.task_id in self._reports:
-                task = replace(task, observed=self._reports[task.task_id])
+                if len(self._last_reports_by_task) >= _CACHED_REPORTS_MAX:
+                    self._last_reports_by_task.clear()
+                self._last_reports_by_task[task.task_id] = task.observed
+            elif task.task_id in self._last_reports_by_task:
+                task = replace(task, observed=self._last_reports_by_task[task.task_id])
             completed.append(task)
         return completed

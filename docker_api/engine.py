@@ -37,7 +37,7 @@ class EngineReply:
         try:
             return json.loads(self.body)
         except ValueError as error:
-            raise PeerMisbehaved("the Docker Engine did not answer in JSON") from error
+            raise PeerMisbehaved("the Docker Engine's response is not JSON") from error
 
 
 class _ResponseTracker:
@@ -80,7 +80,7 @@ class _ResponseTracker:
             case h11.InformationalResponse(status_code=101):
                 self.is_tunnel.set()
             case h11.Response() as response:
-                if self._has_body and _is_open_ended(response):
+                if self._has_body and _is_close_delimited(response):
                     self.is_tunnel.set()
             case h11.EndOfMessage():
                 self.is_over = True
@@ -94,7 +94,7 @@ class _ResponseTracker:
 _UPGRADE_HEADERS: Final = frozenset({"connection", "upgrade"})
 
 
-def _is_open_ended(response: h11.Response) -> bool:
+def _is_close_delimited(response: h11.Response) -> bool:
     """Return whether only closing the connection ends the body, as in a non-upgraded stream."""
     names = {name for name, _ in response.headers}
     is_framed = b"content-length" in names or b"transfer-encoding" in names
@@ -113,8 +113,7 @@ class Engine:
             return await asyncio.open_unix_connection(self._path)
         except OSError as error:
             raise Unavailable(
-                f"the Docker Engine of this machine does not answer at {self._path}: "
-                f"{error.strerror or error}",
+                f"cannot connect to the Docker Engine at {self._path}: {error.strerror or error}",
                 hint="start it, or name its socket with --docker-host",
             ) from error
 
@@ -150,7 +149,7 @@ class Engine:
             sending.result()
         return tracker.can_keep_alive and request.is_whole
 
-    # --- ask ---
+    # --- the server's own requests ---
 
     async def ask(
         self, method: str, uri: str, headers: Mapping[str, str] | None = None
@@ -164,7 +163,7 @@ class Engine:
         async with self._open_request(method, uri, headers or {}) as response:
             content = await response.read(_REPLY_BYTES_MAX + 1)
         if len(content) > _REPLY_BYTES_MAX:
-            raise PeerMisbehaved(f"the engine's answer to {uri} is too long")
+            raise PeerMisbehaved(f"the Docker Engine's response to {uri} is too large")
         return EngineReply(response.status, response.headers, content)
 
     async def lines(self, uri: str) -> AsyncGenerator[bytes, None]:
@@ -181,7 +180,7 @@ class Engine:
         ):
             async for piece in pieces:
                 if response.status >= 400:
-                    raise InvalidRequest(_error_message(piece))
+                    raise InvalidRequest(_parse_error_message(piece))
                 *complete, rest = (rest + piece).split(b"\n")
                 for line in complete:
                     yield line + b"\n"
@@ -207,7 +206,7 @@ class Engine:
             writer.close()
 
 
-def _error_message(body: bytes) -> str:
+def _parse_error_message(body: bytes) -> str:
     """Return the message of an engine's error response."""
     try:
         return str(json.loads(body)["message"])

@@ -29,7 +29,7 @@ __all__ = ["Events"]
 
 _QUEUE_SIZE: Final = 100  # events that wait for a slow reader
 _RETRY_INTERVAL_S: Final = 10.0  # after the cluster's event stream fails
-_Queue: TypeAlias = asyncio.Queue[bytes | None]
+_EventQueue: TypeAlias = asyncio.Queue[bytes | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class _TimeRange:
 
 
 @dataclass(slots=True)
-class _Cursor:
+class _EventCursor:
     """The position in the cluster's event stream.
 
     Attributes:
@@ -85,7 +85,7 @@ class Events:
         Without `until`, the stream lasts as long as the engine's, or the cluster's if that is the
         only source.
         """
-        queue: _Queue = asyncio.Queue(_QUEUE_SIZE)
+        queue: _EventQueue = asyncio.Queue(_QUEUE_SIZE)
         sources = []
         if wants_engine_events(filters):
             with contextlib.suppress(DrayError):  # without an engine the cluster's events go on
@@ -94,8 +94,8 @@ class Events:
         if sources and period.until_s is None:
             sources.append(self._pump_cluster_events_forever(filters, period, queue))
         else:
-            sources.append(self._pump_cluster_events(filters, period, queue, _Cursor()))
-        running = [asyncio.create_task(_run_source(source, queue)) for source in sources]
+            sources.append(self._pump_cluster_events(filters, period, queue, _EventCursor()))
+        running = [asyncio.create_task(_run_event_source(source, queue)) for source in sources]
         try:
             for _ in range(len(running) if period.until_s else 1):
                 while (data := await queue.get()) is not None:
@@ -105,33 +105,33 @@ class Events:
                 task.cancel()
             await asyncio.wait(running)
 
-    async def _pump_engine_events(self, uri: str, queue: _Queue) -> None:
+    async def _pump_engine_events(self, uri: str, queue: _EventQueue) -> None:
         async with contextlib.aclosing(self._engine.lines(uri)) as lines:
             async for line in lines:
                 await queue.put(line)
 
     async def _pump_cluster_events_forever(
-        self, filters: Filters, period: _TimeRange, queue: _Queue
+        self, filters: Filters, period: _TimeRange, queue: _EventQueue
     ) -> None:
         """Queue the cluster's events, retrying after failures; never returns."""
-        cursor = _Cursor()
+        cursor = _EventCursor()
         while True:
             with contextlib.suppress(DrayError):
                 await self._pump_cluster_events(filters, period, queue, cursor)
             await self._clock.sleep(_RETRY_INTERVAL_S)
 
     async def _pump_cluster_events(
-        self, filters: Filters, period: _TimeRange, queue: _Queue, cursor: _Cursor
+        self, filters: Filters, period: _TimeRange, queue: _EventQueue, cursor: _EventCursor
     ) -> None:
         """Put the cluster's events into the queue until the period is over."""
-        left_s = None
+        remaining_s = None
         if period.until_s is not None:
-            left_s = max(0.0, period.until_s - self._clock.unix_s())
+            remaining_s = max(0.0, period.until_s - self._clock.unix_s())
         async with self._cluster.client() as client:
             nodes = (await client.list_nodes()).nodes
             ids = {node.record.name: str(node.record.node_id) for node in nodes}
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(left_s or None):
+                async with asyncio.timeout(remaining_s or None):
                     async for reply in client.watch([WatchKind.EVENT], is_patient=True):
                         for event in [change.event for change in reply.changes if change.event]:
                             is_duplicate = (
@@ -144,11 +144,11 @@ class Events:
                             if message is not None and matches_filters(message, filters):
                                 await queue.put(json.dumps(message).encode() + b"\n")
                         cursor.is_new |= reply.is_complete
-                        if cursor.is_new and left_s == 0:
+                        if cursor.is_new and remaining_s == 0:
                             return
 
 
-async def _run_source(source: Coroutine[Any, Any, None], queue: _Queue) -> None:
+async def _run_event_source(source: Coroutine[Any, Any, None], queue: _EventQueue) -> None:
     """Run a source and queue an end marker; if the stream ends early, the client reconnects."""
     with contextlib.suppress(DrayError):
         await source

@@ -34,7 +34,7 @@ class IncomingRequest:
         self.headers: dict[str, str] = {}
         self.is_whole = False
         self.behind = b""
-        self._unsent = bytearray()
+        self._unforwarded_bytes = bytearray()
         self._body = bytearray()
 
     @classmethod
@@ -80,17 +80,19 @@ class IncomingRequest:
                     break
                 case _:  # more is needed
                     break
-        self._unsent += data[: len(data) - len(self.behind)]
+        self._unforwarded_bytes += data[: len(data) - len(self.behind)]
 
     def change_uri(self, uri: str) -> None:
         """Rewrite the path and query for proxying; call this before `take`."""
-        self._unsent = self._unsent.replace(self.uri.encode(), uri.encode(), 1)
+        self._unforwarded_bytes = self._unforwarded_bytes.replace(
+            self.uri.encode(), uri.encode(), 1
+        )
         self.uri = uri
 
     def take(self) -> bytes:
         """Return the raw bytes that are not forwarded yet, and discard the buffered body."""
-        data = bytes(self._unsent)
-        self._unsent.clear()
+        data = bytes(self._unforwarded_bytes)
+        self._unforwarded_bytes.clear()
         self._body.clear()
         return data
 

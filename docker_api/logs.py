@@ -22,7 +22,7 @@ from dray.views import LogLine, LogPositions, LogQuery, Service
 __all__ = ["Logs"]
 
 _RETRY_INTERVAL_S: Final = 1.0  # after a scheduler was lost
-_TAIL_MAX: Final = 100_000
+_TAIL_LINES_MAX: Final = 100_000
 
 
 class Logs:
@@ -31,34 +31,38 @@ class Logs:
     def __init__(self, cluster: Cluster, reads: ReadHandlers, clock: Clock) -> None:
         """Read from the cluster; `reads` finds what is named."""
         self._cluster = cluster
-        self._reads = reads
+        self._read_handlers = reads
         self._clock = clock
 
     async def service_logs(self, target: Route) -> HandlerResult:
         """Stream the lines of a service."""
         async with self._cluster.client() as client:
-            service = await self._reads.find_service(client, target.name)
-        return self._stream(
-            target, _parse_query(target, service), _LineEncoder(_parse_format(target, service))
+            service = await self._read_handlers.find_service(client, target.name)
+        return self._make_stream_response(
+            target,
+            _parse_log_query(target, service),
+            _LineEncoder(_parse_log_format(target, service)),
         )
 
     async def task_logs(self, target: Route) -> HandlerResult:
         """Stream the lines of one task."""
         async with self._cluster.client() as client:
-            task, service = await self._reads.find_task(client, target.name)
+            task, service = await self._read_handlers.find_task(client, target.name)
         report = task.observed
         has_ended = report is not None and report.state in TERMINAL_ATTEMPT_STATES
-        query = _parse_query(target, service, (task.slot.slot,), has_ended=has_ended)
-        return self._stream(
-            target, query, _LineEncoder(_parse_format(target, service), task.task_id)
+        query = _parse_log_query(target, service, (task.slot.slot,), has_ended=has_ended)
+        return self._make_stream_response(
+            target, query, _LineEncoder(_parse_log_format(target, service), task.task_id)
         )
 
-    def _stream(self, target: Route, query: LogQuery, lines: _LineEncoder) -> Stream:
-        kind = "multiplexed" if target.version >= (1, 42) and not lines.how.is_raw else "raw"
-        return Stream(self._stream_frames(query, lines), f"application/vnd.docker.{kind}-stream")
+    def _make_stream_response(
+        self, target: Route, query: LogQuery, encoder: _LineEncoder
+    ) -> Stream:
+        kind = "multiplexed" if target.version >= (1, 42) and not encoder.how.is_raw else "raw"
+        return Stream(self._stream_frames(query, encoder), f"application/vnd.docker.{kind}-stream")
 
     async def _stream_frames(
-        self, query: LogQuery, lines: _LineEncoder
+        self, query: LogQuery, encoder: _LineEncoder
     ) -> AsyncGenerator[bytes, None]:
         """Yield encoded lines; when following, retry while the cluster is unavailable."""
         started_s, positions, rest = self._clock.unix_s(), LogPositions(), query
@@ -73,7 +77,7 @@ class Logs:
                     async for reply in replies:
                         positions.note(reply.lines)
                         has_begun |= bool(reply.lines)
-                        if data := await lines.written(client, query, reply.lines):
+                        if data := await encoder.written(client, query, reply.lines):
                             yield data
                         if not query.follow:  # else they come later
                             missing += [
@@ -87,7 +91,7 @@ class Logs:
             if has_begun or query.tail == 0:  # else the last lines are still to come
                 rest = positions.rest_of(query, started_s)
             await self._clock.sleep(_RETRY_INTERVAL_S)
-        if missing and not lines.how.is_raw:
+        if missing and not encoder.how.is_raw:
             yield frame(SYSTEM_ERROR, "\n".join(missing).encode())
 
 
@@ -101,25 +105,28 @@ class _LineEncoder:
     def __init__(self, how: LogFormat, only: TaskId | None = None) -> None:
         """Encode lines in the format `how`; with `only`, just those of one task."""
         self.how = how
-        self._only = only
-        self._nodes: dict[TaskId, str] = {}
+        self._only_task_id = only
+        self._node_ids_by_task: dict[TaskId, str] = {}
 
     async def written(self, client: Client, query: LogQuery, lines: Iterable[LogLine]) -> bytes:
         """Return lines of the query as bytes."""
-        wanted = [line for line in lines if self._only in (None, line.task_id)]
-        if self.how.has_details and any(line.task_id not in self._nodes for line in wanted):
+        wanted = [line for line in lines if self._only_task_id in (None, line.task_id)]
+        if self.how.has_details and any(
+            line.task_id not in self._node_ids_by_task for line in wanted
+        ):
             listed = await client.list_tasks(query.project, query.services, with_ended=True)
-            self._nodes = dict.fromkeys((line.task_id for line in wanted), "")
-            self._nodes |= {
+            self._node_ids_by_task = dict.fromkeys((line.task_id for line in wanted), "")
+            self._node_ids_by_task |= {
                 task.task_id: task.node_id or "" for task in listed.tasks if task.task_id
             }
         service = service_id(query.project, query.services[0])
         return b"".join(
-            log_line(line, self.how, self._nodes.get(line.task_id, ""), service) for line in wanted
+            log_line(line, self.how, self._node_ids_by_task.get(line.task_id, ""), service)
+            for line in wanted
         )
 
 
-def _parse_format(target: Route, service: Service) -> LogFormat:
+def _parse_log_format(target: Route, service: Service) -> LogFormat:
     """Return the request's format options.
 
     Raises:
@@ -137,7 +144,7 @@ def _parse_format(target: Route, service: Service) -> LogFormat:
     return log_format
 
 
-def _parse_query(
+def _parse_log_query(
     target: Route, service: Service, slots: tuple[int, ...] = (), *, has_ended: bool = False
 ) -> LogQuery:
     """Build the log query from the request's parameters."""
@@ -147,7 +154,7 @@ def _parse_query(
         service.record.project,
         (service.record.spec.name,),
         slots,
-        tail=min(int(tail), _TAIL_MAX) if is_number else None,
+        tail=min(int(tail), _TAIL_LINES_MAX) if is_number else None,
         since_unix_s=target.unix_s("since"),
         follow=target.is_set("follow") and not has_ended,
     )

@@ -21,7 +21,7 @@ __all__ = ["IDLE_TIMEOUT_S", "NodeDockerApi"]
 
 IDLE_TIMEOUT_S: Final = 300.0  # without a connection; the server then exits to free its memory
 _POLL_INTERVAL_S: Final = 5.0
-_APIS_MAX: Final = 100  # cached per caller; beyond this, idle ones are evicted
+_CACHED_APIS_MAX: Final = 100  # cached per caller; beyond this, idle ones are evicted
 
 
 class NodeDockerApi:
@@ -37,12 +37,12 @@ class NodeDockerApi:
             engine: The local engine.
             clock: The time source.
         """
-        self._access = access
+        self._get_connector = access
         self._engine = engine
         self._clock = clock
-        self._peers = PeerResolver(engine)
-        self._apis: dict[object, tuple[Cluster, DockerApi]] = {}
-        self._connections = 0
+        self._peer_resolver = PeerResolver(engine)
+        self._apis_by_caller: dict[object, tuple[Cluster, DockerApi]] = {}
+        self._connection_count = 0
         self._last_active_s = clock.monotonic_s()
 
     async def serve(self, listeners: Sequence[socket.socket]) -> None:
@@ -58,14 +58,14 @@ class NodeDockerApi:
         ]
         try:
             while (
-                self._connections
+                self._connection_count
                 or self._clock.monotonic_s() - self._last_active_s < IDLE_TIMEOUT_S
             ):
                 await self._clock.sleep(_POLL_INTERVAL_S)
         finally:
             for server in servers:
                 server.close()
-            for cluster, api in self._apis.values():
+            for cluster, api in self._apis_by_caller.values():
                 await api.end()
                 await cluster.close()
 
@@ -73,10 +73,10 @@ class NodeDockerApi:
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, is_read_only: bool
     ) -> None:
         """Serve one connection with the permissions of the peer that opened it."""
-        self._connections += 1
+        self._connection_count += 1
         try:
             try:
-                api = await self._api_for_peer(
+                api = await self._get_api_for_peer(
                     writer.get_extra_info("socket"), is_read_only=is_read_only
                 )
             except DrayError as error:
@@ -84,30 +84,36 @@ class NodeDockerApi:
                 return
             await api.take(reader, writer)
         finally:
-            self._connections -= 1
+            self._connection_count -= 1
             self._last_active_s = self._clock.monotonic_s()
 
-    async def _api_for_peer(self, connection: socket.socket, *, is_read_only: bool) -> DockerApi:
-        task = await self._peers.task_of(connection)
-        connector = await asyncio.to_thread(self._access, task)
+    async def _get_api_for_peer(
+        self, connection: socket.socket, *, is_read_only: bool
+    ) -> DockerApi:
+        task = await self._peer_resolver.task_of(connection)
+        connector = await asyncio.to_thread(self._get_connector, task)
         key = (task, is_read_only, connector.key)
-        if key not in self._apis:
-            await self._evict_idle()
+        if key not in self._apis_by_caller:
+            await self._evict_idle_apis()
             cluster = Cluster(connector, self._clock)
             api = DockerApi(cluster, self._engine, self._clock, is_read_only=is_read_only)
-            self._apis[key] = cluster, api
-        return self._apis[key][1]
+            self._apis_by_caller[key] = cluster, api
+        return self._apis_by_caller[key][1]
 
-    async def _evict_idle(self) -> None:
+    async def _evict_idle_apis(self) -> None:
         """Close idle per-caller APIs once the cache is full."""
-        if len(self._apis) >= _APIS_MAX:
-            idle = [key for key, (_, api) in self._apis.items() if api.is_idle]
-            for cluster, _ in [self._apis.pop(key) for key in idle]:
+        if len(self._apis_by_caller) >= _CACHED_APIS_MAX:
+            idle = [key for key, (_, api) in self._apis_by_caller.items() if api.is_idle]
+            for cluster, _ in [self._apis_by_caller.pop(key) for key in idle]:
                 await cluster.close()
 
 
-async def _start_server(take: Callable[..., Any], listener: socket.socket) -> asyncio.Server:
+async def _start_server(
+    handle_connection: Callable[..., Any], listener: socket.socket
+) -> asyncio.Server:
     """Serve on a socket whose file stays when this process ends."""
     if sys.version_info >= (3, 13):
-        return await asyncio.start_unix_server(take, sock=listener, cleanup_socket=False)
-    return await asyncio.start_unix_server(take, sock=listener)
+        return await asyncio.start_unix_server(
+            handle_connection, sock=listener, cleanup_socket=False
+        )
+    return await asyncio.start_unix_server(handle_connection, sock=listener)

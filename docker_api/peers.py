@@ -56,19 +56,19 @@ class PeerResolver:
         try:
             groups = await asyncio.to_thread(Path(f"/proc/{process_id}/cgroup").read_text)
         except OSError as error:
-            raise PermissionDenied("cannot find out who has connected") from error
+            raise PermissionDenied("cannot identify the connecting process") from error
         for container in containers_in(groups):
-            if task := await self._task_in(container):
+            if task := await self._get_container_task(container):
                 return TaskId(task)
         return None
 
-    async def _task_in(self, container: str) -> str:
+    async def _get_container_task(self, container: str) -> str:
         """Return the task of a container; empty: it has none, or is another engine's."""
         if container not in self._task_by_container:
             reply = await self._engine.ask("GET", f"/containers/{container}/json")
             labels = {} if reply.status >= 400 else reply.json()["Config"].get("Labels") or {}
             if reply.status >= 400 and reply.status != 404:
-                raise DrayError(f"the Docker Engine does not tell whose container {container} is")
+                raise DrayError(f"the Docker Engine failed to inspect container {container}")
             if len(self._task_by_container) >= _CACHE_SIZE_MAX:
                 self._task_by_container.clear()
             task = labels.get(_TASK_LABEL, "")

@@ -39,7 +39,13 @@ _PER_SERVICE_QUERIES_MAX: Final = (
 )
 _NODE_CACHE_TTL_S: Final = 1.0  # Traefik asks for the node of each task, one after the other
 _NETWORKS_TIMEOUT_S: Final = 5.0  # purely local clients wait no longer for the cluster
-_PING_HEADERS: Final = ("api-version", "builder-version", "docker-experimental", "ostype", "server")
+_FORWARDED_PING_HEADERS: Final = (
+    "api-version",
+    "builder-version",
+    "docker-experimental",
+    "ostype",
+    "server",
+)
 
 
 class ReadHandlers:
@@ -61,7 +67,9 @@ class ReadHandlers:
             engine_headers = (await self._engine.ask("GET", "/_ping")).headers
         except Unavailable:
             engine_headers = {"api-version": cluster_info.API_VERSION, "ostype": "linux"}
-        headers = {name: engine_headers[name] for name in _PING_HEADERS if name in engine_headers}
+        headers = {
+            name: engine_headers[name] for name in _FORWARDED_PING_HEADERS if name in engine_headers
+        }
         headers |= {"Content-Type": "text/plain; charset=utf-8", "Swarm": "active/manager"}
         return Reply(b"OK", headers=headers | {"Cache-Control": "no-cache"})
 
@@ -78,25 +86,25 @@ class ReadHandlers:
         try:
             reply = await self._engine.ask("GET", target.uri)
         except Unavailable as error:
-            about: Any = {"Warnings": [error.message]}
+            info: Any = {"Warnings": [error.message]}
         else:
             if reply.status >= 400:
                 return Reply(reply.body, reply.status)
-            about = reply.json()
+            info = reply.json()
         try:
             # The local node, if there is one, is named after the engine's host.
-            self._local_node_name = dns_label(about.get("Name", "").partition(".")[0])
-            swarm = await self._swarm(self._local_node_name)
+            self._local_node_name = dns_label(info.get("Name", "").partition(".")[0])
+            swarm = await self._fetch_swarm_info(self._local_node_name)
         except DrayError as error:
             swarm = cluster_info.unreachable_info(str(error))
-        return json_reply(about | {"Swarm": swarm})
+        return json_reply(info | {"Swarm": swarm})
 
-    async def _swarm(self, here: str) -> Json:
+    async def _fetch_swarm_info(self, local_node_name: str) -> Json:
         async with self._cluster.client() as client:
             record = await self._cluster.record(client)
             status, listed = await asyncio.gather(client.get_status(), client.list_nodes())
         managers = cluster_objects.manager_ids(status, listed.nodes)
-        return cluster_info.swarm_info(record, listed.nodes, managers, here)
+        return cluster_info.swarm_info(record, listed.nodes, managers, local_node_name)
 
     async def swarm(self, _: Route) -> HandlerResult:
         """Return the cluster."""
@@ -107,13 +115,13 @@ class ReadHandlers:
 
     async def nodes(self, target: Route) -> HandlerResult:
         """List nodes."""
-        return _list_response("node", await self._nodes(), target)
+        return _make_filtered_list_response("node", await self._fetch_node_entries(), target)
 
     async def node(self, target: Route) -> HandlerResult:
         """Return one node, from a cache that is at most `_NODE_CACHE_TTL_S` old."""
         read_s, entries = self._node_cache
         if self._clock.monotonic_s() - read_s >= _NODE_CACHE_TTL_S:
-            entries = await self._nodes()
+            entries = await self._fetch_node_entries()
         entry = find("node", entries, target.name)
         # `/info` presents every node as a manager. Clients such as Portainer's agent then read the
         # node's `ManagerStatus`, and crash if it is missing.
@@ -124,7 +132,7 @@ class ReadHandlers:
         """Invalidate the node cache after a change."""
         self._node_cache = (-_NODE_CACHE_TTL_S, [])
 
-    async def _nodes(self) -> list[Entry]:
+    async def _fetch_node_entries(self) -> list[Entry]:
         async with self._cluster.client() as client:
             return (await self._fetch_nodes(client))[1]
 
@@ -156,15 +164,17 @@ class ReadHandlers:
                 listed = await self._cluster.observed(client.list_services)
             else:
                 listed = await client.list_services()
-            entries = await self._entries(client, listed.services, with_status=with_status)
-        return _list_response("service", entries, target)
+            entries = await self._build_service_entries(
+                client, listed.services, with_status=with_status
+            )
+        return _make_filtered_list_response("service", entries, target)
 
     async def service(self, target: Route) -> HandlerResult:
         """Return one service, with its previous spec."""
         async with self._cluster.client() as client:
             service = await self.find_service(client, target.name)
             record = service.record
-            (entry,) = await self._entries(client, [service])
+            (entry,) = await self._build_service_entries(client, [service])
             kept = (await client.list_revisions(record.project, record.spec.name)).revisions
             names = (await self._cluster.names(client))(record.project)
         # The one that a rollback returns to.
@@ -179,7 +189,7 @@ class ReadHandlers:
         }
         return json_reply(entry.json | api_specs)
 
-    async def _entries(
+    async def _build_service_entries(
         self, client: Client, found: Sequence[Service], *, with_status: bool = False
     ) -> list[Entry]:
         names = await self._cluster.names(client)
@@ -192,8 +202,10 @@ class ReadHandlers:
         Raises:
             NotFound: There is none.
         """
-        by_id = {_id_of(service): service for service in (await client.list_services()).services}
-        return by_id[find("service", _lookup_entries(by_id), term).id]
+        by_id = {
+            _get_service_id(service): service for service in (await client.list_services()).services
+        }
+        return by_id[find("service", _build_lookup_entries(by_id), term).id]
 
     # --- tasks ---
 
@@ -202,10 +214,13 @@ class ReadHandlers:
         filters = dict(parse_filters(target.value("filters")))
         async with self._cluster.client() as client:
             by_id = {
-                _id_of(service): service for service in (await client.list_services()).services
+                _get_service_id(service): service
+                for service in (await client.list_services()).services
             }
             if terms := filters.get("service"):
-                ids = frozenset(find("service", _lookup_entries(by_id), term).id for term in terms)
+                ids = frozenset(
+                    find("service", _build_lookup_entries(by_id), term).id for term in terms
+                )
                 filters["service"] = ids
                 by_id = {api_id: by_id[api_id] for api_id in ids}
             if terms := filters.get("node"):
@@ -214,7 +229,7 @@ class ReadHandlers:
                 filters["node"] = frozenset(find("node", nodes, term).id for term in terms)
             is_all = "service" not in filters or len(by_id) > _PER_SERVICE_QUERIES_MAX
             tasks = await self._fetch_tasks(client, [] if is_all else list(by_id.values()))
-            entries = await self._task_entries(client, by_id.values(), tasks)
+            entries = await self._build_task_entries(client, by_id.values(), tasks)
         return json_reply([entry.json for entry in select("task", entries, filters)])
 
     async def _fetch_tasks(self, client: Client, services: Sequence[Service]) -> list[Task]:
@@ -230,12 +245,12 @@ class ReadHandlers:
             tasks += (await self._cluster.observed(listing)).tasks
         return self._cluster.with_last_reports(tasks)
 
-    async def _task_entries(
+    async def _build_task_entries(
         self, client: Client, found: Iterable[Service], tasks: Sequence[Task]
     ) -> list[Entry]:
         names = await self._cluster.names(client)
         cluster = await self._cluster.record(client)
-        newest = {_key_of(candidate): candidate for candidate in found}
+        newest = {_get_service_key(candidate): candidate for candidate in found}
         contexts: dict[tuple[ServiceKey, int], TaskContext] = {}
         entries = []
         for task in with_unreachable_fallback(tasks):
@@ -255,7 +270,7 @@ class ReadHandlers:
         """Return one task."""
         async with self._cluster.client() as client:
             task, service = await self.find_task(client, target.name)
-            (entry,) = await self._task_entries(client, [service], [task])
+            (entry,) = await self._build_task_entries(client, [service], [task])
         return json_reply(entry.json)
 
     async def find_task(self, client: Client, term: str) -> tuple[Task, Service]:
@@ -273,11 +288,11 @@ class ReadHandlers:
             return self._cluster.with_last_reports([task])[0], service
         services = (await client.list_services()).services
         tasks = await self._fetch_tasks(client, [])
-        entries = await self._task_entries(client, services, tasks)
+        entries = await self._build_task_entries(client, services, tasks)
         api_id = find("task", entries, term).id
         task = next(task for task in tasks if task_id(task) == api_id)
         key = task.slot.service_key
-        return task, next(service for service in services if _key_of(service) == key)
+        return task, next(service for service in services if _get_service_key(service) == key)
 
     # --- networks, secrets and configs ---
 
@@ -286,7 +301,7 @@ class ReadHandlers:
         filters = parse_filters(target.value("filters"))
         if "swarm" not in filters.get("scope", ("swarm",)):
             return None
-        entries = select("network", await self._networks(), filters)
+        entries = select("network", await self._fetch_network_entries(), filters)
         networks = [entry.json for entry in entries]
         try:
             reply = await self._engine.ask("GET", target.uri)
@@ -304,9 +319,9 @@ class ReadHandlers:
         entry = None if scope == "local" else await self.find_network(target.name)
         if entry is not None:
             return json_reply(entry.json)
-        return None if scope else await self._network_of_tasks(target)
+        return None if scope else await self._inspect_task_network(target)
 
-    async def _network_of_tasks(self, target: Route) -> HandlerResult:
+    async def _inspect_task_network(self, target: Route) -> HandlerResult:
         """Return the engine's task network with scope `swarm`; None for any other network.
 
         Some programs take the address that they advertise to peers from a network of that scope.
@@ -319,11 +334,11 @@ class ReadHandlers:
     async def find_network(self, term: str) -> Entry | None:
         """Return a network of the cluster by its id or name; None: it has none."""
         try:
-            return find("network", await self._networks(), term)
+            return find("network", await self._fetch_network_entries(), term)
         except NotFound:
             return None
 
-    async def _networks(self) -> list[Entry]:
+    async def _fetch_network_entries(self) -> list[Entry]:
         """Return the cluster's networks; none if it is unavailable, so local ones still work."""
         try:
             async with asyncio.timeout(_NETWORKS_TIMEOUT_S), self._cluster.client() as client:
@@ -343,13 +358,13 @@ class ReadHandlers:
 
     async def secrets(self, target: Route) -> HandlerResult:
         """List secrets."""
-        return _list_response("secret", await self._secrets(), target)
+        return _make_filtered_list_response("secret", await self._fetch_secret_entries(), target)
 
     async def secret(self, target: Route) -> HandlerResult:
         """Return one secret, without its content."""
-        return json_reply(find("secret", await self._secrets(), target.name).json)
+        return json_reply(find("secret", await self._fetch_secret_entries(), target.name).json)
 
-    async def _secrets(self) -> list[Entry]:
+    async def _fetch_secret_entries(self) -> list[Entry]:
         async with self._cluster.client() as client:
             return cluster_objects.secrets(await self._cluster.projects(client))
 
@@ -357,7 +372,7 @@ class ReadHandlers:
         """List configs, without their data."""
         async with self._cluster.client() as client:
             projects = await self._cluster.projects(client)
-        return _list_response("config", cluster_objects.configs(projects), target)
+        return _make_filtered_list_response("config", cluster_objects.configs(projects), target)
 
     async def config(self, target: Route) -> HandlerResult:
         """Return one config, with its data for those who may read it."""
@@ -373,21 +388,21 @@ class ReadHandlers:
         return json_reply(entry.json | {"Spec": spec})
 
 
-def _list_response(kind: str, entries: Iterable[Entry], target: Route) -> Reply:
+def _make_filtered_list_response(kind: str, entries: Iterable[Entry], target: Route) -> Reply:
     """Return the entries that the query's filters let through."""
     selected = select(kind, entries, parse_filters(target.value("filters")))
     return json_reply([entry.json for entry in selected])
 
 
-def _key_of(service: Service) -> ServiceKey:
+def _get_service_key(service: Service) -> ServiceKey:
     return ServiceKey(service.record.project, service.record.spec.name)
 
 
-def _id_of(service: Service) -> str:
+def _get_service_id(service: Service) -> str:
     return service_id(service.record.project, service.record.spec.name)
 
 
-def _lookup_entries(services: Mapping[str, Service]) -> list[Entry]:
+def _build_lookup_entries(services: Mapping[str, Service]) -> list[Entry]:
     """Return entries with only id and name, for `find`."""
     return [
         Entry(api_id, service_name(service.record.project, service.record.spec.name), {})

@@ -9,7 +9,7 @@ from typing import Any, TypeAlias
 
 __all__ = ["HandlerResult", "Reply", "Stream", "error_reply", "json_reply"]
 
-_JSON = {"Content-Type": "application/json"}
+_JSON_HEADERS = {"Content-Type": "application/json"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,7 +18,7 @@ class Reply:
 
     body: bytes
     status: int = 200
-    headers: Mapping[str, str] = field(default_factory=lambda: _JSON)
+    headers: Mapping[str, str] = field(default_factory=lambda: _JSON_HEADERS)
 
 
 @dataclass(frozen=True, slots=True)

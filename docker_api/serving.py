@@ -44,7 +44,7 @@ class DockerApi:
         self._engine = engine
         self._is_read_only = is_read_only
         writes = WriteHandlers(cluster, reads, clock)
-        self._writes: Mapping[Call, _WriteHandler] = {
+        self._write_handlers: Mapping[Call, _WriteHandler] = {
             Call.NODE_UPDATE: writes.update_node,
             Call.NODE_REMOVE: writes.remove_node,
             Call.SERVICE_CREATE: writes.create_service,
@@ -60,7 +60,7 @@ class DockerApi:
             Call.CONFIG_UPDATE: writes.update_config,
             Call.CONFIG_REMOVE: writes.remove_config,
         }
-        self._reads: Mapping[Call, _ReadHandler] = {
+        self._read_handlers: Mapping[Call, _ReadHandler] = {
             Call.PING: reads.ping,
             Call.VERSION: reads.version,
             Call.INFO: reads.info,
@@ -128,7 +128,7 @@ class DockerApi:
             try:
                 request = await IncomingRequest.read(reader, leftover)
             except h11.RemoteProtocolError as error:
-                await _refuse_malformed(writer, error)
+                await _reject_malformed_request(writer, error)
                 await _drain_client(reader, writer)
                 return
             if request is None:
@@ -151,19 +151,21 @@ class DockerApi:
                 request.change_uri(with_task_names(request.uri))
                 return await self._engine.proxy_request(request, reader, writer)
             body = await request.body(reader, writer)
-            answer = await self._dispatch(target, body, request.headers.get("x-registry-auth", ""))
-            if answer is None:
+            response = await self._dispatch(
+                target, body, request.headers.get("x-registry-auth", "")
+            )
+            if response is None:
                 return await self._engine.proxy_request(request, reader, writer)
         except DrayError as error:
-            answer = _error_response(error)
-        return await _respond(answer, request, reader, writer)
+            response = _error_response(error)
+        return await _send_response(response, request, reader, writer)
 
     async def _dispatch(self, target: Route, body: bytes, auth: str) -> HandlerResult:
         if target.call is None:
             return error_reply(501, f"not supported by dray: {target.instead}")
-        if target.call in self._reads:
-            return await self._reads[target.call](target)
-        return await self._writes[target.call](target, body, auth)
+        if target.call in self._read_handlers:
+            return await self._read_handlers[target.call](target)
+        return await self._write_handlers[target.call](target, body, auth)
 
 
 async def refuse(
@@ -173,7 +175,7 @@ async def refuse(
     try:
         with contextlib.suppress(OSError, h11.RemoteProtocolError):
             if request := await IncomingRequest.read(reader, b""):
-                await _respond(_error_response(error), request, reader, writer)
+                await _send_response(_error_response(error), request, reader, writer)
                 if not request.is_whole:
                     await _drain_client(reader, writer)
     finally:
@@ -202,34 +204,34 @@ def _is_read_request(request: IncomingRequest) -> bool:
     return request.method in ("GET", "HEAD") and "upgrade" not in request.headers
 
 
-async def _respond(
-    answer: Reply | Stream,
+async def _send_response(
+    response: Reply | Stream,
     request: IncomingRequest,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
 ) -> bool:
     """Send a response; return whether the connection may have another request."""
     parser = request.parser
-    if isinstance(answer, Reply):
-        headers = [*answer.headers.items(), ("Content-Length", str(len(answer.body)))]
+    if isinstance(response, Reply):
+        headers = [*response.headers.items(), ("Content-Length", str(len(response.body)))]
     else:
-        headers = [("Content-Type", answer.content_type)]
+        headers = [("Content-Type", response.content_type)]
     if not request.is_whole:
         headers.append(("Connection", "close"))
-    status = answer.status if isinstance(answer, Reply) else 200
+    status = response.status if isinstance(response, Reply) else 200
     writer.write(parser.send(h11.Response(status_code=status, headers=headers)) or b"")
-    if isinstance(answer, Reply):
+    if isinstance(response, Reply):
         if request.method != "HEAD":
-            writer.write(parser.send(h11.Data(data=answer.body)) or b"")
+            writer.write(parser.send(h11.Data(data=response.body)) or b"")
     else:
-        await _stream(answer.pieces, request, reader, writer)
+        await _send_stream(response.pieces, request, reader, writer)
     writer.write(parser.send(h11.EndOfMessage()) or b"")
     await writer.drain()
     return request.is_whole and parser.our_state is h11.DONE
 
 
-async def _stream(
-    pieces: AsyncGenerator[bytes, None],
+async def _send_stream(
+    chunks: AsyncGenerator[bytes, None],
     request: IncomingRequest,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
@@ -237,9 +239,9 @@ async def _stream(
     """Send chunks as they arrive, until they end or the client disconnects."""
 
     async def send() -> None:
-        async with contextlib.aclosing(pieces):
-            async for piece in pieces:
-                writer.write(request.parser.send(h11.Data(data=piece)) or b"")
+        async with contextlib.aclosing(chunks):
+            async for chunk in chunks:
+                writer.write(request.parser.send(h11.Data(data=chunk)) or b"")
                 await writer.drain()
 
     async def watch() -> None:
@@ -261,7 +263,9 @@ async def _stream(
         await asyncio.wait({sending, watching})
 
 
-async def _refuse_malformed(writer: asyncio.StreamWriter, error: h11.RemoteProtocolError) -> None:
+async def _reject_malformed_request(
+    writer: asyncio.StreamWriter, error: h11.RemoteProtocolError
+) -> None:
     """Send an error response to a malformed HTTP request."""
     parser = h11.Connection(h11.SERVER)
     reply = error_reply(error.error_status_hint, f"malformed request: {error}")

@@ -55,20 +55,24 @@ from dray.names import check_project_name, check_service_name
 __all__ = ["WriteHandlers"]
 
 _PARTIAL_APPLY_WIRE_MINOR: Final = 4  # first `wire_minor` that supports partial applies
-_ATTEMPTS_MAX: Final = 10  # on revision conflicts
+_CONFLICT_ATTEMPTS_MAX: Final = 10  # on revision conflicts
 _REMOVAL_TIMEOUT_S: Final = 30.0  # a redeployed stack waits this long for its removal to finish
 _POLL_INTERVAL_S: Final = 0.25
-_REMOVED_MAX: Final = 10_000
-_OUT_OF_SEQUENCE: Final = "update out of sequence"  # clients retry on this exact message
-_Entry: TypeAlias = NetworkSpec | ConfigSpec | SecretSpec
-_SECTIONS: Final = {NetworkSpec: "networks", ConfigSpec: "configs", SecretSpec: "secrets"}
+_REMEMBERED_REMOVALS_MAX: Final = 10_000
+_OUT_OF_SEQUENCE_MESSAGE: Final = "update out of sequence"  # clients retry on this exact message
+_ResourceSpec: TypeAlias = NetworkSpec | ConfigSpec | SecretSpec
+_SECTION_BY_SPEC_TYPE: Final = {
+    NetworkSpec: "networks",
+    ConfigSpec: "configs",
+    SecretSpec: "secrets",
+}
 
 
 @dataclass(frozen=True, slots=True)
 class _ProjectResource:
     """A network, config or secret, and the project that defines it."""
 
-    entry: _Entry
+    entry: _ResourceSpec
     stored: StoredProject
 
 
@@ -78,9 +82,11 @@ class WriteHandlers:
     def __init__(self, cluster: Cluster, reads: ReadHandlers, clock: Clock) -> None:
         """Write to the cluster; `reads` finds what is named."""
         self._cluster = cluster
-        self._reads = reads
+        self._read_handlers = reads
         self._clock = clock
-        self._removed: dict[str, None] = {}  # ids of resources removed with their stack
+        self._removed_resource_ids: dict[
+            str, None
+        ] = {}  # ids of resources removed with their stack
 
     # --- services ---
 
@@ -88,29 +94,33 @@ class WriteHandlers:
         """Create a service."""
         request = parse_body(body)
         request["Name"] = name = get_string(request, "Name") or f"service-{secrets.token_hex(4)}"
-        place = project_key_of(request)
-        check_project_name(place.project)
-        check_service_name(place.key)
+        project_key = project_key_of(request)
+        check_project_name(project_key.project)
+        check_service_name(project_key.key)
         async with self._cluster.client() as client:
-            for _ in range(_ATTEMPTS_MAX):
-                stored = await self._get_project(client, place.project)
+            for _ in range(_CONFLICT_ATTEMPTS_MAX):
+                stored = await self._get_project_after_removal(client, project_key.project)
                 with contextlib.suppress(NotFound):
-                    await client.get_service(place.project, place.key)
+                    await client.get_service(project_key.project, project_key.key)
                     raise AlreadyExists(f"service {name} already exists")
-                names = _names_of(stored, place.project)
-                wanted = new_service(place.key, request, names, await self._known_names(client))
-                if await self._try_apply(client, stored, wanted, auth):
-                    api_id = service_id(place.project, place.key)
-                    return json_reply({"ID": api_id, "Warnings": _warnings(wanted)}, 201)
-        raise RevisionConflict(_OUT_OF_SEQUENCE)
+                names = _get_project_resources(stored, project_key.project)
+                wanted = new_service(
+                    project_key.key, request, names, await self._fetch_resource_names(client)
+                )
+                if await self._try_apply_service(client, stored, wanted, auth):
+                    api_id = service_id(project_key.project, project_key.key)
+                    return json_reply(
+                        {"ID": api_id, "Warnings": _get_warnings_or_none(wanted)}, 201
+                    )
+        raise RevisionConflict(_OUT_OF_SEQUENCE_MESSAGE)
 
     async def update_service(self, target: Route, body: bytes, auth: str) -> HandlerResult:
         """Update a service, or roll it back."""
         request = parse_body(body)
         async with self._cluster.client() as client:
-            for _ in range(_ATTEMPTS_MAX):
-                record = (await self._reads.find_service(client, target.name)).record
-                _check_version(target, record.revision)
+            for _ in range(_CONFLICT_ATTEMPTS_MAX):
+                record = (await self._read_handlers.find_service(client, target.name)).record
+                _check_object_version(target, record.revision)
                 project, service = record.project, record.spec.name
                 if target.value("rollback"):
                     write = Write(if_revision=record.revision)
@@ -118,12 +128,12 @@ class WriteHandlers:
                     return json_reply({"Warnings": None})
                 if get_string(request, "Name") not in ("", service_name(project, service)):
                     raise InvalidRequest("renaming services is not supported")
-                stored = await self._get_project(client, project)
+                stored = await self._get_project_after_removal(client, project)
                 newest = (await client.get_service(project, service)).service
                 if newest is None or newest.record.revision != record.revision:
                     continue  # it was changed between the two
-                names = _names_of(stored, project)
-                known = await self._known_names(client)
+                names = _get_project_resources(stored, project)
+                known = await self._fetch_resource_names(client)
                 wanted = apply_service_changes(record.spec, request, names, known)
                 force = get_integer(get_object(request, "TaskTemplate"), "ForceUpdate") or 0
                 is_forced = force != record.spec.task.force
@@ -131,11 +141,11 @@ class WriteHandlers:
                 if replicas is not None and not is_forced:
                     await client.scale_services(project, {service: replicas})
                     return json_reply({"Warnings": None})
-                if await self._try_apply(client, stored, wanted, auth, is_forced=is_forced):
-                    return json_reply({"Warnings": _warnings(wanted)})
-        raise RevisionConflict(_OUT_OF_SEQUENCE)
+                if await self._try_apply_service(client, stored, wanted, auth, is_forced=is_forced):
+                    return json_reply({"Warnings": _get_warnings_or_none(wanted)})
+        raise RevisionConflict(_OUT_OF_SEQUENCE_MESSAGE)
 
-    async def _try_apply(
+    async def _try_apply_service(
         self,
         client: Client,
         stored: StoredProject | None,
@@ -146,7 +156,7 @@ class WriteHandlers:
     ) -> bool:
         """Apply a service; return False if its project was changed concurrently."""
         image = wanted.service.task.container.image.reference
-        await self._check_schedulers(client)
+        await self._check_partial_apply_support(client)
         try:
             await client.apply_project(
                 wanted.project,
@@ -162,14 +172,16 @@ class WriteHandlers:
     async def remove_service(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a service; removing a stack's last one removes the stack, but not its data."""
         async with self._cluster.client() as client:
-            record = (await self._reads.find_service(client, target.name)).record
+            record = (await self._read_handlers.find_service(client, target.name)).record
             siblings = (await client.list_services(record.project)).services
             if record.project != NO_STACK and len(siblings) == 1:
                 await self._remove_project(client, record.project)
             elif record.spec.dray.run is not None:  # a one-off run is removed when it stops
                 await client.stop_run(record.project, record.spec.name)
             else:
-                await self._remove(client, record.project, f"services.{record.spec.name}")
+                await self._remove_from_project(
+                    client, record.project, f"services.{record.spec.name}"
+                )
         return Reply(b"")
 
     # --- networks, secrets and configs ---
@@ -185,12 +197,15 @@ class WriteHandlers:
 
     async def remove_network(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a network of the cluster; another one is the engine's."""
-        is_ours = await self._reads.find_network(target.name) or target.name in self._removed
-        return await self._remove_entry(target.name, NetworkSpec) if is_ours else None
+        is_ours = (
+            await self._read_handlers.find_network(target.name)
+            or target.name in self._removed_resource_ids
+        )
+        return await self._remove_resource(target.name, NetworkSpec) if is_ours else None
 
     async def connect_network(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Refuse to attach a container of this host to a network of the cluster."""
-        if await self._reads.find_network(target.name) is None:
+        if await self._read_handlers.find_network(target.name) is None:
             return None
         raise Unimplemented("only services can be attached to networks of the cluster")
 
@@ -202,11 +217,11 @@ class WriteHandlers:
 
     async def update_secret(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Change a secret; services that use it get the new one."""
-        return await self._update(target, parse_secret(parse_body(body))[1])
+        return await self._update_secret_or_config(target, parse_secret(parse_body(body))[1])
 
     async def remove_secret(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a secret."""
-        return await self._remove_entry(target.name, SecretSpec)
+        return await self._remove_resource(target.name, SecretSpec)
 
     async def create_config(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Create a config."""
@@ -216,41 +231,45 @@ class WriteHandlers:
 
     async def update_config(self, target: Route, body: bytes, _: str) -> HandlerResult:
         """Change a config; services that use it get the new one."""
-        return await self._update(target, parse_config(parse_body(body))[1])
+        return await self._update_secret_or_config(target, parse_config(parse_body(body))[1])
 
     async def remove_config(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a config."""
-        return await self._remove_entry(target.name, ConfigSpec)
+        return await self._remove_resource(target.name, ConfigSpec)
 
-    async def _create_resource(self, project: str, entry: _Entry) -> None:
+    async def _create_resource(self, project: str, entry: _ResourceSpec) -> None:
         check_project_name(project)
-        section = _SECTIONS[type(entry)]
+        section = _SECTION_BY_SPEC_TYPE[type(entry)]
         async with self._cluster.client() as client:
-            await self._get_project(client, project)
-            if await self._find_object(client, entry.name, type(entry)) is not None:
+            await self._get_project_after_removal(client, project)
+            if await self._find_resource(client, entry.name, type(entry)) is not None:
                 raise AlreadyExists(f"{section[:-1]} {entry.name} already exists")
-            await self._apply_partial(client, _project_with(project, entry))
+            await self._apply_partial(client, _make_partial_project(project, entry))
 
-    async def _update(self, target: Route, entry: ConfigSpec | SecretSpec) -> HandlerResult:
+    async def _update_secret_or_config(
+        self, target: Route, entry: ConfigSpec | SecretSpec
+    ) -> HandlerResult:
         async with self._cluster.client() as client:
-            resource = await self._find_object(client, target.name, type(entry))
+            resource = await self._find_resource(client, target.name, type(entry))
             if resource is None:
-                raise NotFound(f"{_SECTIONS[type(entry)][:-1]} {target.name} not found")
-            _check_version(target, resource.stored.project.revision)
+                raise NotFound(f"{_SECTION_BY_SPEC_TYPE[type(entry)][:-1]} {target.name} not found")
+            _check_object_version(target, resource.stored.project.revision)
             if not entry.content:
                 raise Unimplemented(
                     "labels cannot be changed without the data", hint="send the data as well"
                 )
             changed = replace(entry, key=resource.entry.key, name=resource.entry.name)
-            await self._apply_partial(client, _project_with(resource.stored.spec.name, changed))
+            await self._apply_partial(
+                client, _make_partial_project(resource.stored.spec.name, changed)
+            )
         return Reply(b"")
 
-    async def _remove_entry(self, term: str, kind: type[_Entry]) -> HandlerResult:
-        section = _SECTIONS[kind]
+    async def _remove_resource(self, term: str, kind: type[_ResourceSpec]) -> HandlerResult:
+        section = _SECTION_BY_SPEC_TYPE[kind]
         async with self._cluster.client() as client:
-            resource = await self._find_object(client, term, kind)
+            resource = await self._find_resource(client, term, kind)
             if resource is None:
-                if term in self._removed:
+                if term in self._removed_resource_ids:
                     return Reply(b"", 204)
                 raise NotFound(f"{section[:-1]} {term} not found")
             stored = resource.stored
@@ -262,7 +281,7 @@ class WriteHandlers:
             if stored.project.is_removing:
                 pass  # it goes with its last task
             elif has_more:
-                await self._remove(client, project, path)
+                await self._remove_from_project(client, project, path)
             else:
                 await client.remove_project(project)
         return Reply(b"", 204)
@@ -273,8 +292,8 @@ class WriteHandlers:
         """Change a node's labels or availability."""
         request = parse_body(body)
         async with self._cluster.client() as client:
-            node, role = await self._reads.find_node(client, target.name)
-            _check_version(target, node.revision)
+            node, role = await self._read_handlers.find_node(client, target.name)
+            _check_object_version(target, node.revision)
             change = node_change(node.record, role, request)
             await client.update_node(
                 node.record.node_id,
@@ -283,21 +302,20 @@ class WriteHandlers:
                 labels_removed=change.labels_removed,
                 availability=change.availability,
             )
-        self._reads.invalidate_nodes()
+        self._read_handlers.invalidate_nodes()
         return Reply(b"")
 
     async def remove_node(self, target: Route, _: bytes, __: str) -> HandlerResult:
         """Remove a node for good."""
         async with self._cluster.client() as client:
-            node, role = await self._reads.find_node(client, target.name)
+            node, role = await self._read_handlers.find_node(client, target.name)
             if role == "manager":
                 raise FailedPrecondition(
-                    f"node {node.record.name} is a manager, and cannot be removed from another "
-                    "machine",
+                    f"node {node.record.name} is a manager, and cannot be removed remotely",
                     hint="run `dray leave` there; `dray node rm` removes one that is lost",
                 )
             await client.remove_node(node.record.node_id, force=target.is_set("force"))
-        self._reads.invalidate_nodes()
+        self._read_handlers.invalidate_nodes()
         return Reply(b"")
 
     # --- projects ---
@@ -308,30 +326,30 @@ class WriteHandlers:
         Raises:
             Unimplemented: The schedulers are too old, and would take it for the complete project.
         """
-        await self._check_schedulers(client)
+        await self._check_partial_apply_support(client)
         await client.apply_project(project, is_partial=True, removed=removed)
 
-    async def _check_schedulers(self, client: Client) -> None:
+    async def _check_partial_apply_support(self, client: Client) -> None:
         if (await client.get_cluster_info()).wire_minor < _PARTIAL_APPLY_WIRE_MINOR:
             raise Unimplemented(
                 "the cluster's schedulers are older than this command", hint="upgrade them first"
             )
 
-    async def _remove(self, client: Client, project: str, path: str) -> None:
+    async def _remove_from_project(self, client: Client, project: str, path: str) -> None:
         await self._apply_partial(client, ProjectSpec(project), path)
 
     async def _remove_project(self, client: Client, project: str) -> None:
         """Remove a stack, remembering its resources so that deleting them afterwards succeeds."""
         for stored in await self._cluster.projects(client):
             if stored.spec.name == project:
-                for section in _SECTIONS.values():
+                for section in _SECTION_BY_SPEC_TYPE.values():
                     for entry in getattr(stored.spec, section):
-                        self._removed[object_id(section[:-1], entry.name)] = None
-        while len(self._removed) > _REMOVED_MAX:
-            del self._removed[next(iter(self._removed))]
+                        self._removed_resource_ids[object_id(section[:-1], entry.name)] = None
+        while len(self._removed_resource_ids) > _REMEMBERED_REMOVALS_MAX:
+            del self._removed_resource_ids[next(iter(self._removed_resource_ids))]
         await client.remove_project(project)
 
-    async def _get_project(self, client: Client, name: str) -> StoredProject | None:
+    async def _get_project_after_removal(self, client: Client, name: str) -> StoredProject | None:
         """Return a project, if there is one; wait for one that is being removed.
 
         Raises:
@@ -349,15 +367,15 @@ class WriteHandlers:
                 raise FailedPrecondition(f"stack {name} is still being removed", hint="try again")
             await self._clock.sleep(_POLL_INTERVAL_S)
 
-    async def _known_names(self, client: Client) -> dict[str, dict[str, str]]:
+    async def _fetch_resource_names(self, client: Client) -> dict[str, dict[str, str]]:
         projects = await self._cluster.projects(client)
         return known_names(stored.spec for stored in projects if not stored.project.is_removing)
 
-    async def _find_object(
-        self, client: Client, term: str, kind: type[_Entry]
+    async def _find_resource(
+        self, client: Client, term: str, kind: type[_ResourceSpec]
     ) -> _ProjectResource | None:
         """Return a network, secret or config by its id or name; None: there is none."""
-        section = _SECTIONS[kind]
+        section = _SECTION_BY_SPEC_TYPE[kind]
         by_id = {
             object_id(section[:-1], entry.name): _ProjectResource(entry, stored)
             for stored in await self._cluster.projects(client)
@@ -371,7 +389,7 @@ class WriteHandlers:
             return None
 
 
-def _project_with(name: str, entry: _Entry) -> ProjectSpec:
+def _make_partial_project(name: str, entry: _ResourceSpec) -> ProjectSpec:
     """Return a partial project that holds only this resource."""
     match entry:
         case NetworkSpec():
@@ -382,14 +400,14 @@ def _project_with(name: str, entry: _Entry) -> ProjectSpec:
             return ProjectSpec(name, secrets=(entry,))
 
 
-def _names_of(stored: StoredProject | None, project: str) -> ProjectNames:
+def _get_project_resources(stored: StoredProject | None, project: str) -> ProjectNames:
     return ProjectNames.of(stored.spec if stored else ProjectSpec(project))
 
 
-def _check_version(target: Route, revision: int) -> None:
+def _check_object_version(target: Route, revision: int) -> None:
     """Refuse a change of something that has changed since it was read."""
     if target.value("version") != str(revision):
-        raise RevisionConflict(_OUT_OF_SEQUENCE)
+        raise RevisionConflict(_OUT_OF_SEQUENCE_MESSAGE)
 
 
 def _replicas_if_only_scaled(record: ServiceRecord, wanted: ServiceRequest) -> int | None:
@@ -401,5 +419,5 @@ def _replicas_if_only_scaled(record: ServiceRecord, wanted: ServiceRequest) -> i
     return after.replicas if is_same and is_number and is_counted else None
 
 
-def _warnings(wanted: ServiceRequest) -> Sequence[str] | None:
+def _get_warnings_or_none(wanted: ServiceRequest) -> Sequence[str] | None:
     return wanted.warnings or None

@@ -24,7 +24,7 @@ _BUILDX_ONLY_KEYS: Final = (
     "sbom",
 )
 # Compose key to flag: single values, repeatable values, mappings and booleans.
-_VALUES: Final = {
+_SINGLE_VALUE_FLAGS: Final = {
     "network": "--network",
     "isolation": "--isolation",
     "provenance": "--provenance",
@@ -32,7 +32,7 @@ _VALUES: Final = {
     "shm_size": "--shm-size",
     "target": "--target",
 }
-_LISTS: Final = {
+_REPEATED_FLAGS: Final = {
     "cache_from": "--cache-from",
     "cache_to": "--cache-to",
     "entitlements": "--allow",
@@ -40,12 +40,12 @@ _LISTS: Final = {
     "ssh": "--ssh",
     "tags": "--tag",
 }
-_MAPS: Final = {
+_KEY_VALUE_FLAGS: Final = {
     "additional_contexts": "--build-context",
     "args": "--build-arg",
     "labels": "--label",
 }
-_FLAGS: Final = {"no_cache": "--no-cache", "pull": "--pull"}
+_BOOLEAN_FLAGS: Final = {"no_cache": "--no-cache", "pull": "--pull"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,33 +80,33 @@ def build_command(
     is_buildx = any(options.get(key) for key in _BUILDX_ONLY_KEYS)
     command = ["docker", "buildx", "build", "--load"] if is_buildx else ["docker", "build"]
     command += ["--tag", build.image]
-    for key, flag in _VALUES.items():
+    for key, flag in _SINGLE_VALUE_FLAGS.items():
         if options.get(key):
             command += [flag, str(options[key])]
-    for key, flag in _LISTS.items():
+    for key, flag in _REPEATED_FLAGS.items():
         for value in options.get(key) or ():
             command += [flag, str(value)]
-    for key, flag in _MAPS.items():
+    for key, flag in _KEY_VALUE_FLAGS.items():
         for name, value in (options.get(key) or {}).items():
-            command += [flag, _format_assignment(key, name, value, images)]
-    command += [flag for key, flag in _FLAGS.items() if options.get(key)]
-    command += _translated_flags(options, secrets, platform)
+            command += [flag, _format_key_value(key, name, value, images)]
+    command += [flag for key, flag in _BOOLEAN_FLAGS.items() if options.get(key)]
+    command += _flags_with_other_syntax(options, secrets, platform)
     context = str(options.get("context") or ".")
     inline = options.get("dockerfile_inline") or ""
     if inline:
         command += ["--file", "-"]
     elif options.get("dockerfile"):
-        command += ["--file", _dockerfile_path(context, str(options["dockerfile"]))]
+        command += ["--file", _resolve_dockerfile_path(context, str(options["dockerfile"]))]
     return BuildCommand(build.service, build.image, (*command, context), inline)
 
 
-def _dockerfile_path(context: str, path: str) -> str:
+def _resolve_dockerfile_path(context: str, path: str) -> str:
     """Return a Dockerfile's path: it is relative to a context on disk, and inside a remote one."""
     is_remote = "://" in context or context.startswith(("git@", "github.com/"))
     return path if is_remote else posixpath.join(context, path)
 
 
-def _format_assignment(key: str, name: str, value: Any, images: Mapping[str, str]) -> str:
+def _format_key_value(key: str, name: str, value: Any, images: Mapping[str, str]) -> str:
     if value is None:
         return name  # its value is the variable of that name
     text = str(value)
@@ -115,7 +115,7 @@ def _format_assignment(key: str, name: str, value: Any, images: Mapping[str, str
     return f"{name}={text}"
 
 
-def _translated_flags(
+def _flags_with_other_syntax(
     options: Mapping[str, Any], secrets: Mapping[str, Any], platform: str
 ) -> list[str]:
     """Return the flags whose syntax differs between Compose and `docker build`."""
@@ -128,14 +128,16 @@ def _translated_flags(
     if options.get("privileged"):
         command += ["--allow", "security.insecure"]
     for name, limit in (options.get("ulimits") or {}).items():
-        both = f"{limit['soft']}:{limit['hard']}" if isinstance(limit, Mapping) else str(limit)
-        command += ["--ulimit", f"{name}={both}"]
+        soft_and_hard = (
+            f"{limit['soft']}:{limit['hard']}" if isinstance(limit, Mapping) else str(limit)
+        )
+        command += ["--ulimit", f"{name}={soft_and_hard}"]
     for mount in options.get("secrets") or ():
-        command += ["--secret", _format_secret(mount, secrets)]
+        command += ["--secret", _format_secret_option(mount, secrets)]
     return command
 
 
-def _format_secret(mount: Mapping[str, Any], secrets: Mapping[str, Any]) -> str:
+def _format_secret_option(mount: Mapping[str, Any], secrets: Mapping[str, Any]) -> str:
     source = str(mount["source"])
     definition = secrets.get(source) or {}
     name = str(mount.get("target") or source)
@@ -149,15 +151,15 @@ def order_builds(builds: Sequence[Build], services: Collection[str]) -> tuple[Bu
     by_service = {build.service: build for build in builds}
     ordered: dict[str, Build] = {}
 
-    def add(name: str, above: tuple[str, ...]) -> None:
+    def add(name: str, dependents: tuple[str, ...]) -> None:
         build = by_service.get(name)
-        if build is None or name in ordered or name in above:
+        if build is None or name in ordered or name in dependents:
             return
         contexts: Any = build.options.get("additional_contexts") or {}
         for context in contexts.values():
             kind, _, base = str(context).partition(":")
             if kind == "service":
-                add(base, (*above, name))
+                add(base, (*dependents, name))
         ordered[name] = build
 
     for name in by_service:

@@ -67,7 +67,7 @@ def local_images(references: Iterable[str]) -> dict[str, LocalImage]:
     from docker.errors import ImageNotFound
 
     images = {}
-    with _open_engine("inspect the local images") as api:
+    with _open_engine_session("inspect the local images") as api:
         for reference in references:
             with contextlib.suppress(ImageNotFound):
                 images[reference] = _parse_inspection(reference, api.inspect_image(reference))
@@ -81,11 +81,11 @@ def _parse_inspection(reference: str, inspection: dict[str, Any]) -> LocalImage:
     name = name.removeprefix(f"{DOCKER_HUB}/")  # Docker leaves its own registry out
     digests = dict(text.split("@", 1) for text in inspection.get("RepoDigests") or ())
     # Only containerd's image store uses the registry digest as the image id.
-    content = _content_digest(inspection) if image_id in digests.values() else ""
+    content = _compute_content_digest(inspection) if image_id in digests.values() else ""
     return LocalImage(image_id, digests.get(name, ""), content)
 
 
-def _content_digest(inspection: dict[str, Any]) -> str:
+def _compute_content_digest(inspection: dict[str, Any]) -> str:
     """Return a digest of the parts of an image that affect a running container."""
     parts = {key: inspection.get(key) for key in ("Os", "Architecture", "Variant", "RootFS")}
     # Engines differ in which unset fields they include.
@@ -102,7 +102,7 @@ def tag_image(image_id: str, reference: str) -> None:
     """
     from docker.utils import parse_repository_tag
 
-    with _open_engine(f"tag {reference}") as api:
+    with _open_engine_session(f"tag {reference}") as api:
         api.tag(image_id, *parse_repository_tag(reference))
 
 
@@ -137,7 +137,9 @@ def build(command: BuildCommand, err: TextIO, environment: Mapping[str, str]) ->
     """
     print(f"building {command.image} for {command.service}", file=err, flush=True)
     what = f"building {command.image}"
-    _run(command.command, what, err, command.stdin, _BUILD_ENVIRONMENT | dict(environment))
+    _run_docker_command(
+        command.command, what, err, command.stdin, _BUILD_ENVIRONMENT | dict(environment)
+    )
 
 
 def push(reference: str, err: TextIO) -> None:
@@ -147,18 +149,18 @@ def push(reference: str, err: TextIO) -> None:
         FailedPrecondition: The push failed; Docker has printed why.
     """
     print(f"pushing {reference}", file=err, flush=True)
-    _run(("docker", "push", "--quiet", reference), f"pushing {reference}", err)
+    _run_docker_command(("docker", "push", "--quiet", reference), f"pushing {reference}", err)
 
 
-def _run(
+def _run_docker_command(
     command: tuple[str, ...],
-    what: str,
+    action: str,
     err: TextIO,
     stdin: str = "",
     environment: Mapping[str, str] | None = None,
 ) -> None:
     _require_docker()
-    done = subprocess.run(
+    result = subprocess.run(
         command,
         input=stdin,
         text=True,
@@ -167,12 +169,12 @@ def _run(
         env=environment,
         check=False,
     )
-    if done.returncode:
-        raise FailedPrecondition(f"{what} failed with status {done.returncode}")
+    if result.returncode:
+        raise FailedPrecondition(f"{action} failed with status {result.returncode}")
 
 
 @contextlib.contextmanager
-def _open_engine(action: str) -> Iterator[EngineSession]:
+def _open_engine_session(action: str) -> Iterator[EngineSession]:
     """Yield a blocking session; every failure is a FailedPrecondition that names `action`."""
     _require_docker()
     from dray.host.engine_client import EngineSession, dial_docker_command
@@ -193,7 +195,7 @@ def compose_volumes(project: str) -> frozenset[str]:
     The result is empty if the local Docker cannot be queried: this host may be only a client.
     """
     try:
-        with _open_engine("list the local volumes") as api:
+        with _open_engine_session("list the local volumes") as api:
             listing = api.volumes({"label": f"com.docker.compose.project={project}"})
     except FailedPrecondition:
         return frozenset()
@@ -208,6 +210,6 @@ def has_docker() -> bool:
 def _require_docker() -> None:
     if not has_docker():
         raise FailedPrecondition(
-            "building images needs the docker command, which is not on this machine's PATH",
+            "building images needs the docker command, which is not on this host's PATH",
             hint="install it, or push the image from elsewhere and use --no-build",
         )

@@ -35,9 +35,11 @@ async def check_old_data(client: Client, project: ProjectSpec) -> None:
 
     if not project.volumes:
         return
-    old = await asyncio.to_thread(compose_volumes, project.name)
-    names = {volume.key: volume.name for volume in project.volumes if volume.name in old}
-    unpinned = [service for service in project.services if _may_miss_volume(service, names)]
+    local_volumes = await asyncio.to_thread(compose_volumes, project.name)
+    names = {volume.key: volume.name for volume in project.volumes if volume.name in local_volumes}
+    unpinned = [
+        service for service in project.services if _may_start_without_volume(service, names)
+    ]
     if not unpinned:
         return
     try:
@@ -48,22 +50,22 @@ async def check_old_data(client: Client, project: ProjectSpec) -> None:
         volumes = ", ".join(sorted(names.values()))
         services = ", ".join(service.name for service in unpinned)
         raise FailedPrecondition(
-            f"Docker on this machine has {volumes} of `docker compose`, and dray may run "
-            f"{services} on another machine, with an empty volume; nothing was changed",
-            hint="to keep using the data, pin the service to this machine with "
+            f"Docker on this host has {volumes} from `docker compose`, and dray may run "
+            f"{services} on another node, with an empty volume; nothing was changed",
+            hint="to keep using the data, pin the service to this node with "
             "`deploy.placement.constraints: [node.hostname == NAME]`; `dray node ls` shows "
             "the NAME",
         ) from None
 
 
-def _may_miss_volume(service: ServiceSpec, volumes: Collection[str]) -> bool:
+def _may_start_without_volume(service: ServiceSpec, volumes: Collection[str]) -> bool:
     """Return whether a service has one of the volumes, and no node that it must run on."""
     mounts = service.task.container.mounts
     has_any = any(mount.kind is MountKind.VOLUME and mount.source in volumes for mount in mounts)
-    return has_any and not any(map(_names_node, service.placement.constraints))
+    return has_any and not any(map(_is_single_node_constraint, service.placement.constraints))
 
 
-def _names_node(constraint: PlacementConstraint) -> bool:
+def _is_single_node_constraint(constraint: PlacementConstraint) -> bool:
     """Return whether a constraint is about one node."""
     is_address = constraint.key == "node.ip" and "/" not in constraint.value
     return is_address or constraint.key in _NODE_IDENTITY_KEYS

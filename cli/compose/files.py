@@ -21,8 +21,12 @@ from dray.model import string_map
 __all__ = ["NAMES", "load_request"]
 
 NAMES: Final = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
-_OVERRIDES: Final = tuple(name.replace(".y", ".override.y") for name in NAMES)
-_STREAMS: Final = (STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")  # pipes have no project directory
+_OVERRIDE_FILE_NAMES: Final = tuple(name.replace(".y", ".override.y") for name in NAMES)
+_PIPE_PATH_PREFIXES: Final = (
+    STANDARD_INPUT,
+    "/dev/fd/",
+    "/proc/self/fd/",
+)  # pipes have no project directory
 
 
 def load_request(
@@ -42,40 +46,44 @@ def load_request(
     Raises:
         UsageError: No file is named and none is found, or an env file is malformed.
     """
-    directory = args.project_directory and _absolute(folder, args.project_directory)
+    directory = args.project_directory and _make_absolute_path(folder, args.project_directory)
     env_files: list[str] = args.env_files or [
         path
         for entry in environment.get("COMPOSE_ENV_FILES", "").split(",")
         if (path := entry.strip())
     ]
-    named: list[str] = list(args.files or ())
-    if not named:
+    paths: list[str] = list(args.files or ())
+    if not paths:
         base = directory or folder
         environment = _with_env_files(env_files, environment, folder, base, files)
-        named = _files_from_variable(environment) or _search_upwards(base, files.exists)
-        if not named:
+        paths = _parse_compose_file_variable(environment) or _find_default_files_upwards(
+            base, files.exists
+        )
+        if not paths:
             raise UsageError(
                 f"there is no {NAMES[0]} in {base} or above it", hint="name a Compose file with -f"
             )
-    if "-" in named or named[0].startswith(_STREAMS):
-        named = [STANDARD_INPUT if path == "-" else path for path in named]
+    if "-" in paths or paths[0].startswith(_PIPE_PATH_PREFIXES):
+        paths = [STANDARD_INPUT if path == "-" else path for path in paths]
         directory = directory or folder
     profiles = args.profiles or [
         name.strip() for name in environment.get("COMPOSE_PROFILES", "").split(",")
     ]
     return LoadRequest(
-        files=tuple(_absolute(folder, path) for path in named),
+        files=tuple(_make_absolute_path(folder, path) for path in paths),
         project_name=args.project_name or environment.get("COMPOSE_PROJECT_NAME") or None,
         project_directory=directory or None,
         profiles=tuple(name for name in profiles if name),
         environment=string_map(environment),
-        env_files=tuple(_absolute(folder, path) for path in env_files) if env_files else None,
+        env_files=tuple(_make_absolute_path(folder, path) for path in env_files)
+        if env_files
+        else None,
         allow_ignored=args.allow_ignored,
     )
 
 
 def _with_env_files(
-    named: list[str],
+    env_files: list[str],
     environment: Mapping[str, str],
     directory: str,
     base: str,
@@ -83,8 +91,8 @@ def _with_env_files(
 ) -> Mapping[str, str]:
     """Return the environment plus the env files' variables; the environment takes precedence."""
     added: dict[str, str] = {}
-    for path in named or [os.path.join(base, ".env")]:
-        absolute_path = _absolute(directory, path)
+    for path in env_files or [os.path.join(base, ".env")]:
+        absolute_path = _make_absolute_path(directory, path)
         is_file = files.exists(absolute_path) and not files.exists(f"{absolute_path}/.")
         content = files.read(absolute_path, ENV_BYTES_MAX) if is_file else None
         if content is None or len(content) > ENV_BYTES_MAX:
@@ -96,16 +104,16 @@ def _with_env_files(
     return added | dict(environment)
 
 
-def _files_from_variable(environment: Mapping[str, str]) -> list[str]:
+def _parse_compose_file_variable(environment: Mapping[str, str]) -> list[str]:
     separator = environment.get("COMPOSE_PATH_SEPARATOR") or ":"
     return [path for path in environment.get("COMPOSE_FILE", "").split(separator) if path]
 
 
-def _search_upwards(directory: str, exists: Callable[[str], bool]) -> list[str]:
+def _find_default_files_upwards(directory: str, exists: Callable[[str], bool]) -> list[str]:
     while True:
-        base = _first_existing(directory, NAMES, exists)
+        base = _find_first_existing_file(directory, NAMES, exists)
         if base:
-            override = _first_existing(directory, _OVERRIDES, exists)
+            override = _find_first_existing_file(directory, _OVERRIDE_FILE_NAMES, exists)
             return [base, override] if override else [base]
         parent = os.path.dirname(directory)
         if parent == directory:
@@ -113,10 +121,12 @@ def _search_upwards(directory: str, exists: Callable[[str], bool]) -> list[str]:
         directory = parent
 
 
-def _first_existing(directory: str, names: tuple[str, ...], exists: Callable[[str], bool]) -> str:
+def _find_first_existing_file(
+    directory: str, names: tuple[str, ...], exists: Callable[[str], bool]
+) -> str:
     paths = (os.path.join(directory, name) for name in names)
     return next((path for path in paths if exists(path)), "")
 
 
-def _absolute(directory: str, path: str) -> str:
+def _make_absolute_path(directory: str, path: str) -> str:
     return os.path.normpath(os.path.join(directory, path))

@@ -37,12 +37,12 @@ async def host_warnings(client: Client, services: Iterable[ServiceSpec]) -> list
         return []
     if not (await client.get_ingress()).is_enabled:
         host, service = next(iter(hosts.items()))
-        return [(service, f"no machine serves {host} yet: run `dray ingress enable`")]
+        return [(service, f"no node serves {host} yet: run `dray ingress enable`")]
     public_hosts = [host for host in hosts if is_public(host) and host[0] != "*"][:HOSTS_MAX]
-    resolved = await asyncio.to_thread(_resolve_all, public_hosts) if public_hosts else {}
+    resolved = await asyncio.to_thread(_resolve_host_names, public_hosts) if public_hosts else {}
     infos = [node.info for node in (await client.list_nodes()).nodes] if resolved else []
-    machines = {info.advertise_address for info in infos if info is not None}
-    return [(hosts[host], reason) for host, reason in find_dns_problems(resolved, machines)]
+    node_addresses = {info.advertise_address for info in infos if info is not None}
+    return [(hosts[host], reason) for host, reason in find_dns_problems(resolved, node_addresses)]
 
 
 def find_dns_problems(found: Addresses, machines: Collection[str]) -> Iterator[tuple[str, str]]:
@@ -50,17 +50,17 @@ def find_dns_problems(found: Addresses, machines: Collection[str]) -> Iterator[t
 
     Nodes with private addresses may be reachable under other addresses, so those are not compared.
     """
-    is_known = bool(machines) and all(
+    are_addresses_public = bool(machines) and all(
         ipaddress.ip_address(address).is_global for address in machines
     )
     for host, addresses in found.items():
         if not addresses:
-            yield host, f"{host} does not exist in DNS: point it at a machine that runs a proxy"
-        elif is_known and not addresses & frozenset(machines):
-            yield host, f"{host} leads to {min(addresses)}, which is not a machine of this cluster"
+            yield host, f"{host} does not exist in DNS: point it at a node that runs a proxy"
+        elif are_addresses_public and not addresses & frozenset(machines):
+            yield host, f"{host} resolves to {min(addresses)}, which is not a node of this cluster"
 
 
-def _resolve_all(hosts: Iterable[str]) -> Addresses:
+def _resolve_host_names(hosts: Iterable[str]) -> Addresses:
     """Look names up with the host's resolver; none is waited for beyond `LOOKUP_TIMEOUT_S`."""
     resolved: dict[str, frozenset[str]] = {}
 
@@ -78,7 +78,7 @@ def _resolve_all(hosts: Iterable[str]) -> Addresses:
     threads = [threading.Thread(target=look_up, args=(host,), daemon=True) for host in hosts]
     for thread in threads:
         thread.start()
-    ends_at_s = time.monotonic() + LOOKUP_TIMEOUT_S
+    deadline_s = time.monotonic() + LOOKUP_TIMEOUT_S
     for thread in threads:
-        thread.join(max(0.0, ends_at_s - time.monotonic()))
+        thread.join(max(0.0, deadline_s - time.monotonic()))
     return dict(resolved)

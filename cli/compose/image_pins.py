@@ -42,7 +42,7 @@ SERVICE_FILTER_MAX: Final = 100  # services whose tasks are listed by name; of m
 ENGINE_TIMEOUT_S: Final = 5.0
 REGISTRY_TIMEOUT_S: Final = 20.0  # without a result; after half of it no further node is asked
 
-_HAS_IMAGE: Final = (SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.UNKNOWN)
+_STATES_WITH_IMAGE: Final = (SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.UNKNOWN)
 
 
 async def pin_images(
@@ -68,7 +68,7 @@ async def pin_images(
         FailedPrecondition: `pull` is "always", and the registry of an image gave no digest.
     """
     now_unix_s = (clock or SystemClock()).unix_s()
-    stored = await _stored_services(client, project.name)
+    stored = await _fetch_stored_services(client, project.name)
     needs = {
         service.name: required_lookup(service, stored.get(service.name), pull, now_unix_s)
         for service in project.services
@@ -80,14 +80,14 @@ async def pin_images(
             for service in project.services
         },
     )
-    unsettled = [
+    services_to_look_up = [
         service for service in project.services if needs[service.name] is not PinLookup.NOTHING
     ]
-    if not unsettled:
+    if not services_to_look_up:
         return project
-    cluster = _EvidenceCollector(client, project.name, credentials)
-    evidence = await cluster.gather(unsettled, stored, needs)
-    if cluster.is_too_old:
+    collector = _ImageLookupCollector(client, project.name, credentials)
+    evidence = await collector.gather(services_to_look_up, stored, needs)
+    if collector.is_too_old:
         if pull == "always":
             raise FailedPrecondition(
                 "--pull needs a newer version of dray on the managers and nodes",
@@ -95,7 +95,7 @@ async def pin_images(
             )
         return project
     outcomes: dict[str, Outcome] = {}
-    for service in unsettled:
+    for service in services_to_look_up:
         name = service.name
         outcomes[name] = decide(service, stored.get(name), needs[name], evidence[name], now_unix_s)
         if outcomes[name].is_pull_failed and pull == "always":
@@ -118,7 +118,7 @@ def _with_pins(project: ProjectSpec, pins: Mapping[str, ImagePin | None]) -> Pro
     return dataclasses.replace(project, services=services)
 
 
-async def _stored_services(client: Client, project: str) -> dict[str, ServiceSpec]:
+async def _fetch_stored_services(client: Client, project: str) -> dict[str, ServiceSpec]:
     try:
         spec = (await client.get_project(project, with_environment=False)).spec
     except NotFound:
@@ -126,20 +126,20 @@ async def _stored_services(client: Client, project: str) -> dict[str, ServiceSpe
     return {service.name: service for service in spec.services} if spec else {}
 
 
-class _EvidenceCollector:
+class _ImageLookupCollector:
     """Collects what nodes and registries know of images."""
 
     def __init__(self, client: Client, project: str, credentials: Mapping[str, bytes]) -> None:
         self._client = client
         self._project = project
         self._credentials = credentials
-        self._has_response = False
-        self._has_old_peer = False
+        self._has_lookup_response = False
+        self._has_unimplemented_response = False
 
     @property
     def is_too_old(self) -> bool:
         """Whether the scheduler, or every node that was asked, does not know the request."""
-        return self._has_old_peer and not self._has_response
+        return self._has_unimplemented_response and not self._has_lookup_response
 
     async def gather(
         self,
@@ -151,28 +151,28 @@ class _EvidenceCollector:
         listed = (await self._client.list_nodes()).nodes
         ready = [node.record.name for node in listed if node.condition is NodeCondition.READY]
         unpinned = {
-            service.name: _reference(service)
+            service.name: _get_image_reference(service)
             for service in services
             if service.name in stored and stored[service.name].image_pin is None
         }
-        running = await self._running_images(unpinned)
+        running = await self._fetch_running_images(unpinned)
         lookups_by_node: dict[str, set[ImageLookup]] = {node: set() for node in ready[:NODES_MAX]}
         for lookups in lookups_by_node.values():
-            lookups.update(ImageLookup(_reference(service)) for service in services)
+            lookups.update(ImageLookup(_get_image_reference(service)) for service in services)
         for service in services:
             for image_id, node in running.get(service.name, {}).items():
                 if node in ready and image_id:
                     lookups_by_node.setdefault(node, set()).add(
-                        ImageLookup(_reference(service), image_id)
+                        ImageLookup(_get_image_reference(service), image_id)
                     )
         responses = await asyncio.gather(
-            *(self._ask_engine(*item) for item in lookups_by_node.items())
+            *(self._inspect_local_images(*item) for item in lookups_by_node.items())
         )
         local = {
             node: images for node, images in zip(lookups_by_node, responses, strict=True) if images
         }
         evidence = {
-            service.name: _local_evidence(service, local, running.get(service.name, {}))
+            service.name: _collect_node_results(service, local, running.get(service.name, {}))
             for service in services
         }
         references = {
@@ -180,13 +180,13 @@ class _EvidenceCollector:
             for service in services
             for reference in lookups_for(service, needs[service.name], evidence[service.name])
         }
-        registry = await self._ask_registries(list(local)[:REGISTRY_NODES_MAX], references)
+        registry = await self._inspect_registry_images(list(local)[:REGISTRY_NODES_MAX], references)
         return {
             name: dataclasses.replace(partial, registry=registry)
             for name, partial in evidence.items()
         }
 
-    async def _running_images(self, services: Mapping[str, str]) -> dict[str, dict[str, str]]:
+    async def _fetch_running_images(self, services: Mapping[str, str]) -> dict[str, dict[str, str]]:
         """Return the ids of the images that services run, each with one node; "" is unknown.
 
         Args:
@@ -199,18 +199,18 @@ class _EvidenceCollector:
         for task in (await self._client.list_tasks(self._project, named)).tasks:
             image_id = task.observed.image_digest if task.observed else ""
             is_current = not task.is_stopping and task.image == services.get(task.slot.service)
-            if is_current and (image_id or task.state in _HAS_IMAGE):
+            if is_current and (image_id or task.state in _STATES_WITH_IMAGE):
                 images.setdefault(task.slot.service, {}).setdefault(image_id, task.node_name)
         return images
 
-    async def _ask_engine(
+    async def _inspect_local_images(
         self, node: str, lookups: Iterable[ImageLookup]
     ) -> dict[ImageLookup, ImageInfo]:
         images: dict[ImageLookup, ImageInfo] = {}
-        await self._ask(node, list(lookups), images, in_registry=False)
+        await self._inspect_images_on_node(node, list(lookups), images, in_registry=False)
         return images
 
-    async def _ask_registries(
+    async def _inspect_registry_images(
         self, nodes: Sequence[str], references: Iterable[str]
     ) -> dict[str, ImageInfo]:
         """Look references up in their registries; if one node fails, the next one tries."""
@@ -222,13 +222,15 @@ class _EvidenceCollector:
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + REGISTRY_TIMEOUT_S / 2
         for node in nodes:
-            left = [item for item in lookups if item not in images or not images[item].digests]
-            if not left or loop.time() > deadline_s:
+            unresolved = [
+                item for item in lookups if item not in images or not images[item].digests
+            ]
+            if not unresolved or loop.time() > deadline_s:
                 break
-            await self._ask(node, left, images, in_registry=True)
+            await self._inspect_images_on_node(node, unresolved, images, in_registry=True)
         return {lookup.reference: info for lookup, info in images.items()}
 
-    async def _ask(
+    async def _inspect_images_on_node(
         self,
         node: str,
         lookups: Sequence[ImageLookup],
@@ -240,33 +242,33 @@ class _EvidenceCollector:
         timeout_s = REGISTRY_TIMEOUT_S if in_registry else ENGINE_TIMEOUT_S
         loop = asyncio.get_running_loop()
         try:
-            async with asyncio.timeout(timeout_s) as silence:
+            async with asyncio.timeout(timeout_s) as idle_timeout:
                 for first in range(0, len(lookups), LOOKUPS_MAX):
                     batch = tuple(lookups[first : first + LOOKUPS_MAX])
                     query = ImageQuery(batch, in_registry)
                     results = self._client.inspect_images(node, query, project=self._project)
                     async with contextlib.aclosing(results):
                         async for info in results:
-                            self._has_response = True
-                            silence.reschedule(loop.time() + timeout_s)
+                            self._has_lookup_response = True
+                            idle_timeout.reschedule(loop.time() + timeout_s)
                             if 0 <= info.index < len(batch):
                                 found[batch[info.index]] = info
         except TimeoutError:
             return
         except DrayError as error:
-            self._has_old_peer |= error.code is ErrorCode.UNIMPLEMENTED
+            self._has_unimplemented_response |= error.code is ErrorCode.UNIMPLEMENTED
 
 
-def _reference(service: ServiceSpec) -> str:
+def _get_image_reference(service: ServiceSpec) -> str:
     return service.task.container.image.reference
 
 
-def _local_evidence(
+def _collect_node_results(
     service: ServiceSpec,
     local: Mapping[str, Mapping[ImageLookup, ImageInfo]],
     running: Mapping[str, str],
 ) -> Evidence:
-    by_tag = ImageLookup(_reference(service))
+    by_tag = ImageLookup(_get_image_reference(service))
     return Evidence(
         on_nodes=tuple(images[by_tag] for images in local.values() if by_tag in images),
         running=tuple(

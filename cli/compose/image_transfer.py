@@ -53,7 +53,7 @@ def with_content_references(project: ProjectSpec, images: Mapping[str, LocalImag
     """Return the project with its built images referenced by content."""
     from dray.model import PullPolicy
 
-    def named(reference: str) -> str:
+    def to_content_reference(reference: str) -> str:
         image = images.get(reference)
         if image is None:
             return reference
@@ -64,7 +64,9 @@ def with_content_references(project: ProjectSpec, images: Mapping[str, LocalImag
     services = []
     for service in project.services:
         container = service.task.container
-        image = dataclasses.replace(container.image, reference=named(container.image.reference))
+        image = dataclasses.replace(
+            container.image, reference=to_content_reference(container.image.reference)
+        )
         if is_sent(image.reference):  # there is nowhere to pull it from
             image = dataclasses.replace(image, pull_policy=PullPolicy.MISSING)
         container = dataclasses.replace(container, image=image)
@@ -87,17 +89,17 @@ async def send_images(
     Raises:
         DrayError: Every upload failed, or no node is reachable.
     """
-    nodes = await _reachable_nodes(client)
+    nodes = await _wait_for_reachable_nodes(client)
     semaphore = asyncio.Semaphore(CONCURRENT_UPLOADS_MAX)
     failures: list[DrayError] = []
 
-    async def give(node: str, reference: str, image_id: str) -> None:
+    async def upload(node: str, reference: str, image_id: str) -> None:
         async with semaphore:
             try:
                 copied_bytes = await _upload_image(client, node, reference, image_id, progress)
             except DrayError as error:
                 failures.append(error)
-                progress.say(f"warning: {node} did not take {reference}: {error}")
+                progress.say(f"warning: cannot send {reference} to {node}: {error}")
                 return
             finally:
                 progress.end(reference, node)
@@ -109,12 +111,12 @@ async def send_images(
         async with asyncio.TaskGroup() as group:
             for reference, image_id in images.items():
                 for node in nodes:
-                    group.create_task(give(node, reference, image_id))
+                    group.create_task(upload(node, reference, image_id))
     if failures and len(failures) == len(nodes) * len(images):
         raise failures[0]
 
 
-async def _reachable_nodes(client: Client) -> list[str]:
+async def _wait_for_reachable_nodes(client: Client) -> list[str]:
     """Return the reachable nodes, waiting briefly for them to connect to a new leader.
 
     Raises:
@@ -137,14 +139,14 @@ async def _reachable_nodes(client: Client) -> list[str]:
         await clock.sleep(POLL_INTERVAL_S)
     if not nodes:
         raise Unavailable(
-            "no node can be reached to send it the images that were built",
+            "cannot send the built images: no node can be reached",
             hint="see `dray node ls`, and try again",
         )
     return nodes
 
 
 async def _upload_image(
-    client: Client, node: str, reference: str, image_id: str, shown: TransferDisplay
+    client: Client, node: str, reference: str, image_id: str, progress: TransferDisplay
 ) -> int:
     """Upload an image to a node; return the bytes sent, 0 if the node has it already."""
     from dray.views import ImageIdentity
@@ -154,20 +156,22 @@ async def _upload_image(
         await client.load_image(node, image, _empty_archive())
     except (NotFound, InvalidRequest):  # nodes of the last release try to unpack it
         async with contextlib.aclosing(save_image(reference)) as archive:
-            sent = _count_bytes(archive, lambda size: shown.note("sending", reference, node, size))
+            sent = _count_bytes(
+                archive, lambda size: progress.note("sending", reference, node, size)
+            )
             return (await client.load_image(node, image, sent)).copied_bytes
     return 0
 
 
 async def _count_bytes(
-    archive: AsyncGenerator[bytes, None], note: Callable[[int], None]
+    archive: AsyncGenerator[bytes, None], report_progress: Callable[[int], None]
 ) -> AsyncGenerator[bytes, None]:
     """Yield the chunks of an archive and report the running byte count."""
     size = 0
-    async for piece in archive:
-        yield piece
-        size += len(piece)
-        note(size)
+    async for chunk in archive:
+        yield chunk
+        size += len(chunk)
+        report_progress(size)
 
 
 async def _empty_archive() -> AsyncGenerator[bytes, None]:

@@ -37,11 +37,11 @@ def build_images(
         FailedPrecondition: A build or push failed, or an image is neither here nor anywhere else.
     """
     if not args.no_build and not args.dry_run:
-        _build(args, context, loaded)
+        _build_and_push(args, context, loaded)
     names = {service.name for service in loaded.project.services}
     selected = tuple(
         spec for spec in loaded.builds if spec.service in names
-    )  # not what they build on
+    )  # without the services that they build on
     loaded = dataclasses.replace(loaded, builds=selected)
     try:
         local = _inspect_built_images(loaded.builds) if has_docker() else {}
@@ -84,8 +84,8 @@ def _check_images_exist(loaded: Loaded, local: Collection[str]) -> None:
             )
 
 
-def _deployed_references(context: Context, project: str) -> frozenset[str]:
-    """Return the images that the cluster runs of a project: their registries have them."""
+def _fetch_deployed_references(context: Context, project: str) -> frozenset[str]:
+    """Return the image references that a project has deployed, which their registries must have."""
     from dray.cli.connection import ask
 
     try:
@@ -96,7 +96,7 @@ def _deployed_references(context: Context, project: str) -> frozenset[str]:
     return frozenset(service.task.container.image.reference for service in services)
 
 
-def _build(args: argparse.Namespace, context: Context, loaded: Loaded) -> None:
+def _build_and_push(args: argparse.Namespace, context: Context, loaded: Loaded) -> None:
     """Build what is asked for or missing, and push what its registry lacks."""
     config = cast("dict[str, Any]", loaded.config)
     images = {spec.service: spec.image for spec in loaded.builds}
@@ -112,8 +112,12 @@ def _build(args: argparse.Namespace, context: Context, loaded: Loaded) -> None:
         # With containerd's store even an unpushed image has a digest, equal to its id.
         if names_registry(reference) and image.digest in {"", image.image_id}
     }
-    is_known = not any(image.digest for image in to_push.values())
-    deployed = frozenset[str]() if is_known else _deployed_references(context, loaded.project.name)
+    are_all_unpushed = not any(image.digest for image in to_push.values())
+    deployed = (
+        frozenset[str]()
+        if are_all_unpushed
+        else _fetch_deployed_references(context, loaded.project.name)
+    )
     for reference, image in to_push.items():
         if f"{reference}@{image.digest}" not in deployed:
             push(reference, context.err)

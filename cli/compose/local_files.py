@@ -19,11 +19,11 @@ from dray.files import DiskFiles
 __all__ = ["list_copyable_files", "read_source"]
 
 # Files that only keep an empty directory in version control.
-_PLACEHOLDERS = frozenset({".gitkeep", ".gitignore", ".keep", ".DS_Store"})
-_DIRECTORIES_MAX = 1000  # that are walked below one mounted directory
+_PLACEHOLDER_FILE_NAMES = frozenset({".gitkeep", ".gitignore", ".keep", ".DS_Store"})
+_SUBDIRECTORIES_MAX = 1000  # that are walked below one mounted directory
 
 
-class _NotCopyable(Exception):
+class _NotCopyableError(Exception):
     """A source cannot be copied; the message completes a sentence that begins with its path."""
 
 
@@ -44,10 +44,10 @@ def read_source(path: str) -> Source:
     try:
         if kind is SourceKind.FILE:
             return Source(kind, {"": _read_file(path)})
-        if _PLACEHOLDERS.issuperset(os.listdir(path)):
+        if _PLACEHOLDER_FILE_NAMES.issuperset(os.listdir(path)):
             kind = SourceKind.EMPTY_DIRECTORY
         return Source(kind, _read_directory(path))
-    except _NotCopyable as error:
+    except _NotCopyableError as error:
         return Source(kind, obstacle=str(error))
     except OSError as error:
         return Source(kind, obstacle=f"cannot be read: {error.strerror}")
@@ -57,7 +57,7 @@ def list_copyable_files(directory: str) -> tuple[str, ...] | None:
     """Return the relative paths of all files below a directory; None if it cannot be copied."""
     try:
         return _list_files(directory)
-    except (_NotCopyable, OSError):
+    except (_NotCopyableError, OSError):
         return None
 
 
@@ -67,9 +67,9 @@ def _read_file(path: str) -> LocalFile:
     except DrayError:
         content = None
     if content is None:
-        raise _NotCopyable("cannot be read")
+        raise _NotCopyableError("cannot be read")
     if len(content) > CONTENT_BYTES_MAX:
-        raise _NotCopyable(f"is larger than {CONTENT_BYTES_MAX // 1000} kB")
+        raise _NotCopyableError(f"is larger than {CONTENT_BYTES_MAX // 1000} kB")
     status = os.stat(path)
     return LocalFile(content, status.st_mode & 0o555, status.st_uid, status.st_gid)
 
@@ -80,11 +80,11 @@ def _read_directory(directory: str) -> dict[str, LocalFile]:
     for name in _list_files(directory):
         try:
             files[name] = _read_file(os.path.join(directory, name))
-        except _NotCopyable as error:
-            raise _NotCopyable(f"contains {name}, which {error}") from None
+        except _NotCopyableError as error:
+            raise _NotCopyableError(f"contains {name}, which {error}") from None
         size_bytes += len(files[name].content)
         if size_bytes > DIRECTORY_BYTES_MAX:
-            raise _NotCopyable(f"is larger than {DIRECTORY_BYTES_MAX // 1_000_000} MB")
+            raise _NotCopyableError(f"is larger than {DIRECTORY_BYTES_MAX // 1_000_000} MB")
     return files
 
 
@@ -98,8 +98,8 @@ def _list_files(directory: str) -> tuple[str, ...]:
     names: list[str] = []
     pending = [directory]
     for count, parent in enumerate(pending):
-        if count > _DIRECTORIES_MAX:
-            raise _NotCopyable(f"has more than {_DIRECTORIES_MAX:,} directories")
+        if count > _SUBDIRECTORIES_MAX:
+            raise _NotCopyableError(f"has more than {_SUBDIRECTORIES_MAX:,} directories")
         with os.scandir(parent) as entries:
             for entry in entries:
                 name = os.path.relpath(entry.path, directory)
@@ -108,9 +108,11 @@ def _list_files(directory: str) -> tuple[str, ...]:
                 elif entry.is_file() and os.path.realpath(entry.path).startswith(inside):
                     names.append(name)
                 elif entry.is_symlink():
-                    raise _NotCopyable(f"contains {name}, a link that leads to no file inside it")
+                    raise _NotCopyableError(
+                        f"contains {name}, a link that points to no file inside it"
+                    )
                 else:
-                    raise _NotCopyable(f"contains {name}, a socket, a pipe or a device")
+                    raise _NotCopyableError(f"contains {name}, a socket, a pipe or a device")
                 if len(names) > DIRECTORY_FILES_MAX:
-                    raise _NotCopyable(f"has more than {DIRECTORY_FILES_MAX} files")
+                    raise _NotCopyableError(f"has more than {DIRECTORY_FILES_MAX} files")
     return tuple(sorted(names))

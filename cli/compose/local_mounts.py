@@ -106,7 +106,7 @@ class LocalFiles:
         """
         self.folder = directory.rstrip("/") or "/"
         self.read = functools.cache(read)
-        self._sources = sources
+        self._relative_sources = sources
 
     def holds(self, path: str) -> bool:
         """Return whether a path is in the project directory."""
@@ -116,7 +116,7 @@ class LocalFiles:
         """Return whether a mount's source is a local path."""
         if mount.kind is not MountKind.BIND:
             return False
-        is_relative = mount.source in self._sources
+        is_relative = mount.source in self._relative_sources
         is_system_path = is_everywhere(posixpath.normpath(mount.source))
         if self.folder != "/" and self.holds(mount.source):
             # `/run/docker.sock` means each node's own socket, also for a project in `/run`.
@@ -134,9 +134,9 @@ class LocalFiles:
         return f"{name}-{sha256(relative).hexdigest()[:8]}"
 
 
-def _is_hidden(target: str, directory: str, taken: Collection[str]) -> bool:
+def _is_shadowed_by_mount(target: str, directory: str, mount_targets: Collection[str]) -> bool:
     """Return whether something else is mounted over a file of a mounted directory."""
-    inner = (path for path in taken if path.startswith(f"{directory.rstrip('/')}/"))
+    inner = (path for path in mount_targets if path.startswith(f"{directory.rstrip('/')}/"))
     return any(f"{target}/".startswith(f"{path.rstrip('/')}/") for path in inner)
 
 
@@ -155,9 +155,9 @@ def with_copies(
 
     def convert(service: ServiceSpec) -> ServiceSpec:
         container = service.task.container
-        mounts, open_files, private_files = [], list(container.configs), list(container.secrets)
-        taken = {mount.target for mount in container.mounts}
-        taken |= {file.target for file in (*open_files, *private_files)}
+        mounts, config_mounts, secret_mounts = [], list(container.configs), list(container.secrets)
+        mount_targets = {mount.target for mount in container.mounts}
+        mount_targets |= {file.target for file in (*config_mounts, *secret_mounts)}
         for mount in container.mounts:
             if (service.name, mount.target) not in copied:
                 mounts.append(mount)
@@ -169,22 +169,22 @@ def with_copies(
                 mounts.append(Mount(MountKind.TMPFS, "", mount.target, True, tmpfs=options))
             for path, file in source_files.items():
                 target = posixpath.join(mount.target, path) if path else mount.target
-                if path and _is_hidden(target, mount.target, taken):
+                if path and _is_shadowed_by_mount(target, mount.target, mount_targets):
                     continue
                 key = files.key(posixpath.join(mount.source, path) if path else mount.source)
                 name = f"{project.name}_{key}"
                 mounted = FileMount(key, target, str(file.uid), str(file.gid), file.mode)
                 if file.is_secret:
                     secrets[key] = SecretSpec(key, name, content=file.content)
-                    private_files.append(mounted)
+                    secret_mounts.append(mounted)
                 else:
                     configs[key] = ConfigSpec(key, name, content=file.content)
-                    open_files.append(mounted)
+                    config_mounts.append(mounted)
         container = dataclasses.replace(
             container,
             mounts=tuple(mounts),
-            configs=tuple(open_files),
-            secrets=tuple(private_files),
+            configs=tuple(config_mounts),
+            secrets=tuple(secret_mounts),
         )
         return dataclasses.replace(
             service, task=dataclasses.replace(service.task, container=container)

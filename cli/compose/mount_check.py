@@ -48,8 +48,8 @@ def resolve_mounts(
     if not any(map(files.is_local, mounts)):
         return loaded
     is_direct = all(is_loopback(address.host) for address in context.settings.hosts)
-    boot_id = _read_proc("sys/kernel/random/boot_id").strip()
-    addresses = local_addresses(_read_proc("net/fib_trie"))
+    boot_id = _read_proc_file("sys/kernel/random/boot_id").strip()
+    addresses = local_addresses(_read_proc_file("net/fib_trie"))
 
     async def fetch_facts(client: Client) -> ClusterFacts:
         nodes = (await client.list_nodes()).nodes
@@ -103,7 +103,7 @@ def cluster_facts(
     return ClusterFacts(deployed, next(local_nodes, ()), has_one_node, is_local)
 
 
-def _read_proc(name: str) -> str:
+def _read_proc_file(name: str) -> str:
     try:
         return Path("/proc", name).read_text("ascii")
     except OSError:  # not Linux

@@ -24,10 +24,10 @@ from dray.model import GLOBAL_KINDS, ConstraintOp, Mount, MountKind, ProjectSpec
 __all__ = ["ClusterFacts", "MountPlan", "plan_mounts"]
 
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
-_BOLT_MAGIC: Final = b"\xed\xda\x0c\xed"  # from byte 16 on
-_DATA_NAMES: Final = frozenset({"acme.json"})  # Traefik keeps its certificates there
-_NODE_KEYS: Final = frozenset({"node.hostname", "node.name", "node.id", "node.ip"})
-_FILE_NAME: Final = re.compile(
+_BOLTDB_MAGIC: Final = b"\xed\xda\x0c\xed"  # from byte 16 on
+_DATA_FILE_NAMES: Final = frozenset({"acme.json"})  # Traefik keeps its certificates there
+_NODE_IDENTITY_KEYS: Final = frozenset({"node.hostname", "node.name", "node.id", "node.ip"})
+_CONFIG_FILE_NAME_PATTERN: Final = re.compile(
     r".*\.(cfg|cnf|conf|crt|env|ini|js|json|key|pem|properties|py|sh|sql|toml|xml|ya?ml)|Caddyfile"
 )
 _PATHS_LISTED_MAX: Final = 5  # paths in one message
@@ -65,7 +65,7 @@ class MountPlan:
     refusals: list[Problem] = field(default_factory=list)
 
 
-class _Bind(NamedTuple):
+class _ServiceBindMount(NamedTuple):
     service: ServiceSpec
     mount: Mount
 
@@ -93,7 +93,7 @@ def plan_mounts(
         is_recreated: All tasks are replaced anyway, so deployed read-only mounts may be copied.
         services: Only these get notes and refusals; None: all.
     """
-    planner = _Planner(project, files, cluster, is_recreated)
+    planner = _MountPlanner(project, files, cluster, is_recreated)
     plan = MountPlan()
     notes: dict[str, dict[str, None]] = {}
     refused: set[str] = set()
@@ -108,7 +108,9 @@ def plan_mounts(
                 notes.setdefault("copied to the containers, read-only", {})[path] = None
         elif refusal := planner.find_refusal(bind):
             if path not in refused:
-                plan.refusals.append(_problem(config, bind, f"{path} {refusal[0]}", refusal[1]))
+                plan.refusals.append(
+                    _make_mount_problem(config, bind, f"{path} {refusal[0]}", refusal[1])
+                )
             refused.add(path)
         elif note := planner.find_note(bind):
             notes.setdefault(note, {})[path] = None
@@ -120,19 +122,21 @@ def plan_mounts(
     return plan
 
 
-class _Planner:
+class _MountPlanner:
     """Decides one bind mount at a time, from indexes of the new and the deployed project."""
 
     def __init__(
         self, project: ProjectSpec, files: LocalFiles, cluster: ClusterFacts, is_recreated: bool
     ) -> None:
-        self._files = files
-        self._cluster = cluster
-        self.binds = [bind for bind in _binds(project) if files.is_local(bind.mount)]
-        deployed = list(_binds(cluster.deployed)) if cluster.deployed else []
-        self._deployed = {(bind.service.name, bind.mount.target): bind for bind in deployed}
+        self._sources = files
+        self._cluster_facts = cluster
+        self.binds = [bind for bind in _iter_bind_mounts(project) if files.is_local(bind.mount)]
+        deployed = list(_iter_bind_mounts(cluster.deployed)) if cluster.deployed else []
+        self._deployed_binds_by_target = {
+            (bind.service.name, bind.mount.target): bind for bind in deployed
+        }
         self._deployed_paths = {bind.path for bind in deployed}
-        self._deployed_copies = _copies(cluster.deployed)
+        self._deployed_copies = _get_config_and_secret_targets(cluster.deployed)
         # To add `:ro` to a mount is how a user asks for a copy of it.
         read_only = {(bind.service.name, bind.path) for bind in self.binds if bind.mount.read_only}
         writing = [
@@ -141,126 +145,150 @@ class _Planner:
             if not bind.mount.read_only and (bind.service.name, bind.path) not in read_only
         ]
         reading = [bind for bind in deployed if bind.mount.read_only and not is_recreated]
-        self._kept = {bind.path for bind in (*writing, *reading)}
+        self._paths_kept_on_nodes = {bind.path for bind in (*writing, *reading)}
         writing += [
-            bind for bind in self.binds if not bind.mount.read_only and not self._is_config(bind)
+            bind
+            for bind in self.binds
+            if not bind.mount.read_only and not self._looks_like_config_file(bind)
         ]
-        self._writers: dict[str, _Bind] = {}  # by path
-        self._writers_below: dict[str, _Bind] = {}  # by each directory above that path
+        self._writable_binds_by_path: dict[str, _ServiceBindMount] = {}  # by path
+        self._writable_binds_by_ancestor: dict[
+            str, _ServiceBindMount
+        ] = {}  # by each directory above that path
         for bind in writing:
             if files.is_local(bind.mount):
-                self._writers.setdefault(bind.path, bind)
-                for parent in _parents(bind.path):
-                    self._writers_below.setdefault(parent, bind)
+                self._writable_binds_by_path.setdefault(bind.path, bind)
+                for parent in _list_parent_directories(bind.path):
+                    self._writable_binds_by_ancestor.setdefault(parent, bind)
 
-    def is_copied(self, bind: _Bind) -> bool:
+    def is_copied(self, bind: _ServiceBindMount) -> bool:
         """Return whether a read-only copy takes the place of a mount."""
-        source = self._files.read(bind.mount.source)
-        if source.files is None or not (bind.mount.read_only or self._is_config(bind)):
+        source = self._sources.read(bind.mount.source)
+        if source.files is None or not (bind.mount.read_only or self._looks_like_config_file(bind)):
             return False
-        if self._cluster.is_local and not (bind.mount.read_only and _spreads(bind.service)):
+        if self._cluster_facts.is_local and not (
+            bind.mount.read_only and _runs_on_new_nodes(bind.service)
+        ):
             return False
         is_file = source.kind is SourceKind.FILE
         if is_file and (bind.service.name, bind.mount.target) in self._deployed_copies:
             return True
-        if bind.path in self._kept:
+        if bind.path in self._paths_kept_on_nodes:
             return False
-        return bind.path not in self._writers if is_file else self._find_writer(bind) is None
+        return (
+            bind.path not in self._writable_binds_by_path
+            if is_file
+            else self._find_overlapping_writable_bind(bind) is None
+        )
 
-    def find_refusal(self, bind: _Bind) -> tuple[str, str] | None:
+    def find_refusal(self, bind: _ServiceBindMount) -> tuple[str, str] | None:
         """Return why a mount that is not copied cannot stay either, and what to do; or None."""
-        mount, source = bind.mount, self._files.read(bind.mount.source)
-        if bind.path in self._deployed_paths or not _creates_source(mount):
+        mount, source = bind.mount, self._sources.read(bind.mount.source)
+        if bind.path in self._deployed_paths or not _creates_missing_source(mount):
             return None
-        if not source.has_content and (former := self._find_previous_path(bind)):
+        if not source.has_content and (previous_path := self._find_deployed_source_path(bind)):
             return (
-                f"would start empty: {bind.service.name} keeps its data in {former}, and this "
-                "project directory is another one",
-                f"write {former} as the source, or run `dray up` from where it ran before",
+                f"would start empty: {bind.service.name} keeps its data in {previous_path}, and "
+                "this project directory is another one",
+                f"write {previous_path} as the source, or run `dray up` from where it ran before",
             )
-        if self._runs_here(bind.service):
+        if self._runs_on_this_host(bind.service):
             return None
         if source.has_content:
-            cause, fix = self._explain(bind)
+            cause, fix = self._explain_not_copied(bind)
             return (
                 f"{cause}; on another node it would be an empty directory",
-                self._hint(bind, fix),
+                self._build_refusal_hint(bind, fix),
             )
-        writer = self._find_writer(bind)
+        writer = self._find_overlapping_writable_bind(bind)
         if writer is None or (writer.service is bind.service and writer.path == bind.path):
-            if source.kind is SourceKind.MISSING and (mount.read_only or _names_file(mount)):
+            if source.kind is SourceKind.MISSING and (
+                mount.read_only or _has_config_file_name(mount)
+            ):
                 cause = "does not exist; on a node it would be an empty directory"
-                return cause, self._hint(bind, "create it or correct the path")
-        elif writer.path != bind.path and not self._are_together(bind.service, writer.service):
+                return cause, self._build_refusal_hint(bind, "create it or correct the path")
+        elif writer.path != bind.path and not self._always_share_node(bind.service, writer.service):
             return (
-                f"overlaps {self._files.display(writer.path)}, which {writer.service.name} writes "
-                "to; on different nodes they would not see each other's files",
+                f"overlaps {self._sources.display(writer.path)}, which {writer.service.name} "
+                "writes to; on different nodes they would not see each other's files",
                 "give both services the same `deploy.placement.constraints: [node.hostname == "
                 "NAME]`, or share a named volume",
             )
         return None
 
-    def find_note(self, bind: _Bind) -> str:
+    def find_note(self, bind: _ServiceBindMount) -> str:
         """Return a warning about a mount that is kept; empty if none is needed."""
-        if self._runs_here(bind.service) or not _creates_source(bind.mount):
+        if self._runs_on_this_host(bind.service) or not _creates_missing_source(bind.mount):
             return ""
-        source = self._files.read(bind.mount.source)
+        source = self._sources.read(bind.mount.source)
         if bind.path not in self._deployed_paths:
             return "warning: created empty on the node that runs the service, and kept there"
         if not source.has_content:
             return ""
-        note = "warning: already mounted from the node's disk, and not copied from this machine"
-        if bind.mount.read_only and source.files is not None and not self._find_writer(bind):
+        note = "warning: already mounted from the node's disk, and not copied from this host"
+        if (
+            bind.mount.read_only
+            and source.files is not None
+            and not self._find_overlapping_writable_bind(bind)
+        ):
             note += " (--force-recreate copies it)"
         return note
 
-    def _is_config(self, bind: _Bind) -> bool:
+    def _looks_like_config_file(self, bind: _ServiceBindMount) -> bool:
         """Return whether a source is a small file that services do not seem to keep data in."""
-        file = (self._files.read(bind.mount.source).files or {}).get("")
-        if file is None or not file.content or posixpath.basename(bind.path) in _DATA_NAMES:
+        file = (self._sources.read(bind.mount.source).files or {}).get("")
+        if file is None or not file.content or posixpath.basename(bind.path) in _DATA_FILE_NAMES:
             return False
-        return not file.content.startswith(_SQLITE_MAGIC) and file.content[16:20] != _BOLT_MAGIC
+        return not file.content.startswith(_SQLITE_MAGIC) and file.content[16:20] != _BOLTDB_MAGIC
 
-    def _find_writer(self, bind: _Bind) -> _Bind | None:
+    def _find_overlapping_writable_bind(self, bind: _ServiceBindMount) -> _ServiceBindMount | None:
         """Return a writable mount above a source, of the source itself, or inside it."""
-        paths = (*_parents(bind.path), bind.path)
-        above = next((self._writers[path] for path in paths if path in self._writers), None)
-        return above or self._writers_below.get(bind.path)
+        paths = (*_list_parent_directories(bind.path), bind.path)
+        above = next(
+            (
+                self._writable_binds_by_path[path]
+                for path in paths
+                if path in self._writable_binds_by_path
+            ),
+            None,
+        )
+        return above or self._writable_binds_by_ancestor.get(bind.path)
 
-    def _find_previous_path(self, bind: _Bind) -> str:
+    def _find_deployed_source_path(self, bind: _ServiceBindMount) -> str:
         """Return where the deployed service has the same relative source, if it writes to it."""
-        before = self._deployed.get((bind.service.name, bind.mount.target))
+        before = self._deployed_binds_by_target.get((bind.service.name, bind.mount.target))
         if before is None or before.mount.read_only:
             return ""
-        relative = posixpath.relpath(bind.path, self._files.folder)
+        relative = posixpath.relpath(bind.path, self._sources.folder)
         tail = "/" + "/".join(part for part in relative.split("/") if part != "..")
         return before.path if before.path.endswith(tail) else ""
 
-    def _runs_here(self, service: ServiceSpec) -> bool:
-        cluster = self._cluster
+    def _runs_on_this_host(self, service: ServiceSpec) -> bool:
+        cluster = self._cluster_facts
         if cluster.is_local or (cluster.has_one_node and cluster.own_node):
             return True
-        return not _named_nodes(service).isdisjoint(name.lower() for name in cluster.own_node)
+        return not _get_pinned_nodes(service).isdisjoint(name.lower() for name in cluster.own_node)
 
-    def _are_together(self, one: ServiceSpec, other: ServiceSpec) -> bool:
+    def _always_share_node(self, one: ServiceSpec, other: ServiceSpec) -> bool:
         """Return whether two services always share a node."""
-        if one.name == other.name or self._cluster.has_one_node:
+        if one.name == other.name or self._cluster_facts.has_one_node:
             return True
-        if _named_nodes(one) & _named_nodes(other):
+        if _get_pinned_nodes(one) & _get_pinned_nodes(other):
             return True
-        return not self._data_of(one).isdisjoint(self._data_of(other))
+        return not self._get_node_local_sources(one).isdisjoint(self._get_node_local_sources(other))
 
-    def _data_of(self, service: ServiceSpec) -> set[str]:
+    def _get_node_local_sources(self, service: ServiceSpec) -> set[str]:
         """Return the named volumes and written paths that tie a service to a node."""
         return {
             mount.source
             for mount in service.task.container.mounts
-            if mount.source and (mount.kind is MountKind.VOLUME or mount.source in self._writers)
+            if mount.source
+            and (mount.kind is MountKind.VOLUME or mount.source in self._writable_binds_by_path)
         }
 
-    def _explain(self, bind: _Bind) -> tuple[str, str]:
+    def _explain_not_copied(self, bind: _ServiceBindMount) -> tuple[str, str]:
         """Return why a source with content is not copied, and the closest fix."""
-        source = self._files.read(bind.mount.source)
+        source = self._sources.read(bind.mount.source)
         if source.files is None:
             fix = "put it into the image, or into a named volume with `dray volume cp`"
             return f"{source.obstacle}, so it is not copied", fix
@@ -269,30 +297,30 @@ class _Planner:
             what = "a data file" if source.kind is SourceKind.FILE else "a directory with content"
             fix = f"add `:ro` if the service only reads it; {volume}"
             return f"is {what} and mounted writable, so it is not copied", fix
-        writer = self._find_writer(bind)
+        writer = self._find_overlapping_writable_bind(bind)
         assert writer is not None, "nothing else keeps a read-only source from being copied"
-        name, path = writer.service.name, self._files.display(writer.path)
+        name, path = writer.service.name, self._sources.display(writer.path)
         fix = f"add `:ro` there if {name} only reads it; {volume}"
         return f"is not copied, because {name} may write to {path}", fix
 
-    def _hint(self, bind: _Bind, fix: str) -> str:
+    def _build_refusal_hint(self, bind: _ServiceBindMount, fix: str) -> str:
         hint = fix
-        if self._cluster.own_node and self._files.read(bind.mount.source).has_content:
+        if self._cluster_facts.own_node and self._sources.read(bind.mount.source).has_content:
             hint += (
                 f"; or run {bind.service.name} here with `deploy.placement.constraints: "
-                f"[node.hostname == {self._cluster.own_node[0]}]`"
+                f"[node.hostname == {self._cluster_facts.own_node[0]}]`"
             )
         return f"{hint}; if the nodes have this path, set `bind.create_host_path: false`"
 
 
-def _binds(project: ProjectSpec) -> Iterator[_Bind]:
+def _iter_bind_mounts(project: ProjectSpec) -> Iterator[_ServiceBindMount]:
     for service in project.services:
         for mount in service.task.container.mounts:
             if mount.kind is MountKind.BIND:
-                yield _Bind(service, mount)
+                yield _ServiceBindMount(service, mount)
 
 
-def _copies(project: ProjectSpec | None) -> set[tuple[str, str]]:
+def _get_config_and_secret_targets(project: ProjectSpec | None) -> set[tuple[str, str]]:
     """Return (service, target) of every config and secret that a project mounts."""
     return {
         (service.name, file.target)
@@ -301,40 +329,42 @@ def _copies(project: ProjectSpec | None) -> set[tuple[str, str]]:
     }
 
 
-def _parents(path: str) -> list[str]:
+def _list_parent_directories(path: str) -> list[str]:
     """Return the directories above a path, outermost first, without the root."""
     return [path[:index] for index in range(1, len(path)) if path[index] == "/"]
 
 
-def _creates_source(mount: Mount) -> bool:
+def _creates_missing_source(mount: Mount) -> bool:
     """Return whether a node without the source creates it; otherwise the task fails there."""
     return mount.bind is None or mount.bind.create_host_path
 
 
-def _names_file(mount: Mount) -> bool:
+def _has_config_file_name(mount: Mount) -> bool:
     """Return whether both ends of a mount are named like a configuration file or a script."""
     ends = (mount.source, mount.target)
-    return all(_FILE_NAME.fullmatch(posixpath.basename(path)) for path in ends)
+    return all(_CONFIG_FILE_NAME_PATTERN.fullmatch(posixpath.basename(path)) for path in ends)
 
 
-def _spreads(service: ServiceSpec) -> bool:
+def _runs_on_new_nodes(service: ServiceSpec) -> bool:
     """Return whether a service starts tasks on nodes that join later, despite its bind mounts."""
     per_node = service.placement.replicas_per_node_max
     return service.mode.kind in GLOBAL_KINDS or 0 < per_node < service.mode.replicas
 
 
-def _named_nodes(service: ServiceSpec) -> set[str]:
+def _get_pinned_nodes(service: ServiceSpec) -> set[str]:
     """Return the names, ids and addresses by which constraints tie a service to one node."""
     return {
         constraint.value.lower()
         for constraint in service.placement.constraints
         if constraint.op is ConstraintOp.EQUAL
-        and constraint.key in _NODE_KEYS
+        and constraint.key in _NODE_IDENTITY_KEYS
         and "/" not in constraint.value
     }
 
 
-def _problem(config: Mapping[str, object], bind: _Bind, message: str, hint: str) -> Problem:
+def _make_mount_problem(
+    config: Mapping[str, object], bind: _ServiceBindMount, message: str, hint: str
+) -> Problem:
     """Return a problem at the line of a mount; a service made of a hook has none."""
     name, services = bind.service.name, config["services"]
     assert isinstance(services, Mapping)

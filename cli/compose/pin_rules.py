@@ -111,12 +111,12 @@ def lookups_for(service: ServiceSpec, need: PinLookup, evidence: Evidence) -> li
     reference = service.task.container.image.reference
     if "@" in reference:
         return [reference]
-    present = _in_use(evidence) if need is PinLookup.ADOPT else ()
-    if not present and need is not PinLookup.NEWEST and _is_everywhere(service, evidence):
+    present = _get_images_in_use(evidence) if need is PinLookup.ADOPT else ()
+    if not present and need is not PinLookup.NEWEST and _is_present_on_all_nodes(service, evidence):
         present = evidence.on_nodes
         if any(image.digests for image in present):
-            return [reference, *_by_digest(reference, present)]
-    return _by_digest(reference, present) if present else [reference]
+            return [reference, *_list_shared_digest_references(reference, present)]
+    return _list_shared_digest_references(reference, present) if present else [reference]
 
 
 def decide(
@@ -128,55 +128,59 @@ def decide(
 ) -> Outcome:
     """Return the pin of a service; see `required_lookup` for the arguments."""
     reference = service.task.container.image.reference
-    newest = _digest(reference, evidence)
+    newest = _get_registry_digest(reference, evidence)
     if "@" in reference:  # it is one image anyway
         is_confirmed = newest == reference.partition("@")[2]
         return Outcome(ImagePin(newest, now_unix_s, is_adopted=True) if is_confirmed else None)
-    if need is PinLookup.ADOPT and (in_use := _in_use(evidence)):
-        return _adopt(service, in_use, evidence, now_unix_s)
+    if need is PinLookup.ADOPT and (in_use := _get_images_in_use(evidence)):
+        return _pin_running_image(service, in_use, evidence, now_unix_s)
     is_same, pin = _has_same_tag(service, stored), stored_pin(service, stored)
     if need is not PinLookup.NEWEST and _is_local_build(service, evidence):
-        return _unpinned(reference, evidence, "the nodes' image is not known to its registry")
+        return _decide_unpinned(
+            reference, evidence, "the nodes' image is not known to its registry"
+        )
     if not newest:
-        problem = _problem(reference, evidence)
+        problem = _get_registry_error(reference, evidence)
         if pin is not None:
             return Outcome(pin, f"cannot check for a newer {reference}: {problem}", True)
-        outcome = _unpinned(reference, evidence, problem)
-        is_pulled = bool(outcome.warning) and not _is_on_nodes_only(evidence)
+        outcome = _decide_unpinned(reference, evidence, problem)
+        is_pulled = bool(outcome.warning) and not _is_present_but_never_pulled(evidence)
         return Outcome(None, outcome.warning, is_pull_failed=need is PinLookup.NEWEST and is_pulled)
     if pin is not None:
         return Outcome(pin if pin.digest == newest else ImagePin(newest, now_unix_s))
-    is_in_use = is_same and all(newest in image.digests for image in _in_use(evidence))
+    is_in_use = is_same and all(newest in image.digests for image in _get_images_in_use(evidence))
     return Outcome(ImagePin(newest, now_unix_s, is_adopted=is_in_use))
 
 
-def _adopt(
+def _pin_running_image(
     service: ServiceSpec, in_use: tuple[ImageInfo, ...], evidence: Evidence, now_unix_s: float
 ) -> Outcome:
     """Pin the image that a service has already, or nothing."""
     reference = service.task.container.image.reference
     if not all(image.image_id for image in in_use):
-        return _unpinned(reference, evidence, f"a node of {service.name} did not report its image")
-    shared = _by_digest(reference, in_use)
+        return _decide_unpinned(
+            reference, evidence, f"a node of {service.name} did not report its image"
+        )
+    shared = _list_shared_digest_references(reference, in_use)
     for candidate in shared:
-        if digest := _digest(candidate, evidence):
+        if digest := _get_registry_digest(candidate, evidence):
             return Outcome(ImagePin(digest, now_unix_s, is_adopted=True))
     if shared:
-        return _unpinned(reference, evidence, _problem(shared[0], evidence))
+        return _decide_unpinned(reference, evidence, _get_registry_error(shared[0], evidence))
     if len({image.image_id for image in in_use}) > 1 and any(image.digests for image in in_use):
         return Outcome(
             warning=f"the nodes of {service.name} have different images for {reference}; "
             "`dray up --pull` gives all tasks the newest one"
         )
-    return _unpinned(reference, evidence, "the nodes' image is not known to its registry")
+    return _decide_unpinned(reference, evidence, "the nodes' image is not known to its registry")
 
 
-def _in_use(evidence: Evidence) -> tuple[ImageInfo, ...]:
+def _get_images_in_use(evidence: Evidence) -> tuple[ImageInfo, ...]:
     """Return the images that tasks have; without tasks, those that the next ones would get."""
     return evidence.running or tuple(image for image in evidence.on_nodes if image.image_id)
 
 
-def _is_everywhere(service: ServiceSpec, evidence: Evidence) -> bool:
+def _is_present_on_all_nodes(service: ServiceSpec, evidence: Evidence) -> bool:
     """Return whether no node would pull the image."""
     is_missing_only = service.task.container.image.pull_policy is PullPolicy.MISSING
     on_nodes = evidence.on_nodes
@@ -188,40 +192,42 @@ def _is_local_build(service: ServiceSpec, evidence: Evidence) -> bool:
 
     With containerd's store a built image has a digest too, which its registry does not know.
     """
-    if not _is_everywhere(service, evidence):
+    if not _is_present_on_all_nodes(service, evidence):
         return False
-    if _is_on_nodes_only(evidence):
+    if _is_present_but_never_pulled(evidence):
         return True
     reference = service.task.container.image.reference
-    newest = _digest(reference, evidence)
+    newest = _get_registry_digest(reference, evidence)
     has_own_digest = all(image.digests == (image.image_id,) for image in evidence.on_nodes)
-    shared = _by_digest(reference, evidence.on_nodes)
-    return bool(newest and shared) and has_own_digest and not _digest(shared[0], evidence)
+    shared = _list_shared_digest_references(reference, evidence.on_nodes)
+    return (
+        bool(newest and shared) and has_own_digest and not _get_registry_digest(shared[0], evidence)
+    )
 
 
-def _is_on_nodes_only(evidence: Evidence) -> bool:
+def _is_present_but_never_pulled(evidence: Evidence) -> bool:
     """Return whether nodes have the image, and none has pulled it."""
     present = [image for image in evidence.on_nodes if image.image_id]
     return bool(present) and not any(image.digests for image in present)
 
 
-def _by_digest(reference: str, images: Iterable[ImageInfo]) -> list[str]:
+def _list_shared_digest_references(reference: str, images: Iterable[ImageInfo]) -> list[str]:
     """Return references to the digests that all images have."""
     shared = set.intersection(*(set(image.digests) for image in images))
     return [f"{reference}@{digest}" for digest in sorted(shared) if is_digest(digest)]
 
 
-def _digest(reference: str, evidence: Evidence) -> str:
+def _get_registry_digest(reference: str, evidence: Evidence) -> str:
     digests = evidence.registry.get(reference, ImageInfo()).digests
     return next(filter(is_digest, digests), "")
 
 
-def _problem(reference: str, evidence: Evidence) -> str:
+def _get_registry_error(reference: str, evidence: Evidence) -> str:
     problem = evidence.registry.get(reference, ImageInfo()).problem
     return short_digests(problem) or "no node got a response from its registry"
 
 
-def _unpinned(reference: str, evidence: Evidence, reason: str) -> Outcome:
+def _decide_unpinned(reference: str, evidence: Evidence, reason: str) -> Outcome:
     """Return no pin, with a warning unless all nodes have one image that no registry gave them."""
     ids = {image.image_id for image in evidence.on_nodes}
     is_pulled = any(set(image.digests) - {image.image_id} for image in evidence.on_nodes)

@@ -68,28 +68,28 @@ async def prepull_images(
     Raises:
         FailedPrecondition: No node could get an image.
     """
-    wanted = await _pending(client, project, credentials)
-    if not wanted:
+    pending_pulls = await _find_pending_pulls(client, project, credentials)
+    if not pending_pulls:
         return
     semaphore = asyncio.Semaphore(CONCURRENT_PULLS_MAX)
 
-    async def fetch(each: _PendingPull) -> None:
+    async def fetch(pull: _PendingPull) -> None:
         async with semaphore:
-            for first in range(0, len(each.nodes), CONCURRENT_PULLS_MAX):
-                nodes = each.nodes[first : first + CONCURRENT_PULLS_MAX]
-                if not await _PullBatch(client, progress, project.name, each, nodes).fetch():
+            for first in range(0, len(pull.nodes), CONCURRENT_PULLS_MAX):
+                nodes = pull.nodes[first : first + CONCURRENT_PULLS_MAX]
+                if not await _PullBatch(client, progress, project.name, pull, nodes).fetch():
                     return  # the other nodes would fail the same way
 
     with TransferDisplay(context.err, is_color=context.settings.is_color) as progress:
         try:
             async with asyncio.timeout(ALL_WITHIN_S):
-                await _gather_or_cancel(fetch(pull) for pull in wanted)
+                await _gather_or_cancel(fetch(pull) for pull in pending_pulls)
         except TimeoutError:
             text = f"new images are still being pulled after {ALL_WITHIN_S:g} s; continuing"
             progress.say(f"dray: warning: {text}")
 
 
-async def _pending(
+async def _find_pending_pulls(
     client: Client, project: ProjectSpec, credentials: Mapping[str, bytes]
 ) -> list[_PendingPull]:
     """Return the images that are new to services that run."""
@@ -142,19 +142,19 @@ class _PullBatch:
     def __init__(
         self,
         client: Client,
-        shown: TransferDisplay,
+        progress: TransferDisplay,
         project: str,
-        wanted: _PendingPull,
+        pending_pull: _PendingPull,
         nodes: tuple[str, ...],
     ) -> None:
         self._client = client
-        self._progress = shown
+        self._progress = progress
         self._project = project
-        self._pending = wanted
-        self._unanswered = set(nodes)  # have not responded yet
+        self._pending_pull = pending_pull
+        self._nodes_awaiting_response = set(nodes)  # have not responded yet
         self._nodes = nodes
-        self._pulling: set[str] = set()
-        self._refusals: list[str] = []
+        self._pulling_nodes: set[str] = set()
+        self._pull_errors: list[str] = []
 
     async def fetch(self) -> bool:
         """Have all of them fetch it; return whether any has it now.
@@ -162,19 +162,19 @@ class _PullBatch:
         Raises:
             FailedPrecondition: None has, and some have tried.
         """
-        has_any = any(await _gather_or_cancel(self._fetch_on(node) for node in self._nodes))
-        if self._refusals and not has_any:
+        has_any = any(await _gather_or_cancel(self._pull_on_node(node) for node in self._nodes))
+        if self._pull_errors and not has_any:
             raise FailedPrecondition(
-                f"{self._refusals[0]}; nothing was changed",
+                f"{self._pull_errors[0]}; nothing was changed",
                 hint="correct its name, log in to its registry with `docker login`, or try again",
-                context={"field": f"services.{self._pending.service}.image"},
+                context={"field": f"services.{self._pending_pull.service}.image"},
             )
-        for refusal in self._refusals:
+        for refusal in self._pull_errors:
             self._progress.say(f"dray: warning: {refusal}")
         return has_any
 
-    async def _fetch_on(self, node: str) -> bool:
-        image, name, progress = self._pending.image, self._pending.name, self._progress
+    async def _pull_on_node(self, node: str) -> bool:
+        image, name, progress = self._pending_pull.image, self._pending_pull.name, self._progress
         replies = self._client.fetch_image(node, image, project=self._project)
         try:
             async with contextlib.aclosing(replies):
@@ -184,33 +184,33 @@ class _PullBatch:
         except DrayError as error:
             if error.context.get("image") == image.reference:
                 reason = short_digests(error.message)
-                self._refusals.append(f"{node} cannot pull {name}: {reason}")
+                self._pull_errors.append(f"{node} cannot pull {name}: {reason}")
             elif error.code is not ErrorCode.UNIMPLEMENTED:  # that one is of the last release
                 text = f"{node} could not pull {name} in advance: {error.message}"
                 progress.say(f"dray: warning: {text}")
-            has_it = False
+            has_image = False
         else:
-            has_it = True
+            has_image = True
         progress.end(name, node)
         self._record_first_response(node, is_pulling=False)
-        return has_it
+        return has_image
 
     def _record_first_response(self, node: str, *, is_pulling: bool) -> None:
         """Record a node's first response; after the last one, print which nodes are pulling."""
-        if node not in self._unanswered:
+        if node not in self._nodes_awaiting_response:
             return
-        self._unanswered.remove(node)
+        self._nodes_awaiting_response.remove(node)
         if is_pulling:
-            self._pulling.add(node)
-        if self._pulling and not self._unanswered:
-            names = ", ".join(sorted(self._pulling))
-            text = f"pulling {self._pending.name} on {names}"
+            self._pulling_nodes.add(node)
+        if self._pulling_nodes and not self._nodes_awaiting_response:
+            names = ", ".join(sorted(self._pulling_nodes))
+            text = f"pulling {self._pending_pull.name} on {names}"
             self._progress.say(text, is_progress=True)
 
 
-async def _gather_or_cancel(works: Iterable[Coroutine[None, None, _T]]) -> list[_T]:
+async def _gather_or_cancel(coroutines: Iterable[Coroutine[None, None, _T]]) -> list[_T]:
     """Return all results; the first failure cancels the others."""
-    tasks = [asyncio.create_task(work) for work in works]
+    tasks = [asyncio.create_task(work) for work in coroutines]
     try:
         return await asyncio.gather(*tasks)
     finally:

@@ -23,7 +23,7 @@ def select(
         UsageError: There is no service of a name.
     """
     services = {service.name: service for service in project.services}
-    _check_names(project, names)
+    _check_services_exist(project, names)
     wanted: set[str] = set()
     pending = list(names)
     while pending:
@@ -44,7 +44,7 @@ def scaled(project: ProjectSpec, replicas: Mapping[str, int]) -> ProjectSpec:
     Raises:
         UsageError: There is no service of a name, or it has no such number.
     """
-    _check_names(project, replicas)
+    _check_services_exist(project, replicas)
     services = []
     for service in project.services:
         if service.name in replicas:
@@ -58,7 +58,7 @@ def scaled(project: ProjectSpec, replicas: Mapping[str, int]) -> ProjectSpec:
     return dataclasses.replace(project, services=tuple(services))
 
 
-def _check_names(project: ProjectSpec, names: Iterable[str]) -> None:
+def _check_services_exist(project: ProjectSpec, names: Iterable[str]) -> None:
     known = sorted(service.name for service in project.services)
     if unknown := sorted(set(names) - set(known)):
         raise UsageError(

@@ -67,7 +67,7 @@ def finalize_backup(file: IO[bytes], path: Path) -> Backup:
 
 
 def publish(partial: Path, path: Path) -> None:
-    """Give a complete file its name for good, without replacing another file.
+    """Durably give a complete file its final name, without replacing another file.
 
     Raises:
         FailedPrecondition: A file of that name has appeared meanwhile.

@@ -27,7 +27,7 @@ __all__ = [
 ]
 
 UNTAGGED_NAME: Final = "<none>"
-_ANONYMOUS: Final = re.compile(r"[0-9a-f]{64}")
+_ANONYMOUS_VOLUME_NAME: Final = re.compile(r"[0-9a-f]{64}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ def volumes_of(
 
 def is_anonymous(volume: StoredVolume) -> bool:
     """Return whether a volume has neither a name nor a project."""
-    return not volume.project and _ANONYMOUS.fullmatch(volume.name) is not None
+    return not volume.project and _ANONYMOUS_VOLUME_NAME.fullmatch(volume.name) is not None
 
 
 def volume_display_name(volume: StoredVolume) -> str:
@@ -187,7 +187,9 @@ def plan_prune(
         images = tuple(
             image
             for image in storage.images
-            if not image.containers and (is_all or not image.tags) and not _is_kept(image, kept)
+            if not image.containers
+            and (is_all or not image.tags)
+            and not _is_image_needed(image, kept)
         )
         volumes = tuple(
             volume
@@ -199,5 +201,5 @@ def plan_prune(
     return prunes
 
 
-def _is_kept(image: StoredImage, kept: Collection[str]) -> bool:
+def _is_image_needed(image: StoredImage, kept: Collection[str]) -> bool:
     return any(full_name(reference) in kept for reference in (*image.tags, *image.digests))

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 __all__ = ["StorageInventory", "fetch_inventory"]
 
 CONCURRENT_REQUESTS_MAX: Final = 16
-_REACHABLE: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
+_REACHABLE_CONDITIONS: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ async def fetch_inventory(
     storage: dict[str, StorageAnswer] = {}
     missing: list[str] = []
 
-    async def ask(name: str) -> None:
+    async def fetch_node_storage(name: str) -> None:
         async with semaphore:
             try:
                 storage[name] = await client.list_storage(name, with_sizes=with_sizes)
@@ -58,8 +58,8 @@ async def fetch_inventory(
 
     async with asyncio.TaskGroup() as group:
         for name in sorted(names or known):
-            if known[name].condition in _REACHABLE:
-                group.create_task(ask(name))
+            if known[name].condition in _REACHABLE_CONDITIONS:
+                group.create_task(fetch_node_storage(name))
             else:
                 state = known[name].condition.name.lower().replace("_", " ")
                 missing.append(f"{name} is skipped: it is {state}")

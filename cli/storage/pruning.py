@@ -24,7 +24,7 @@ async def needed_images(client: Client) -> frozenset[str]:
     services = (await client.list_services()).services
     semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
 
-    async def of(project: str, service: str) -> list[str]:
+    async def fetch_service_images(project: str, service: str) -> list[str]:
         async with semaphore:
             try:
                 revisions = (await client.list_revisions(project, service)).revisions
@@ -34,7 +34,10 @@ async def needed_images(client: Client) -> frozenset[str]:
         return [*references, *map(copy_reference, references)]
 
     names = await asyncio.gather(
-        *(of(service.record.project, service.record.spec.name) for service in services)
+        *(
+            fetch_service_images(service.record.project, service.record.spec.name)
+            for service in services
+        )
     )
     return frozenset(name for references in names for name in references)
 
@@ -44,7 +47,7 @@ async def remove_unused(client: Client, prunes: Sequence[NodePrunePlan]) -> list
     semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
     problems: list[str] = []
 
-    async def on(prune: NodePrunePlan) -> None:
+    async def prune_node(prune: NodePrunePlan) -> None:
         volumes = tuple(volume.name for volume in prune.volumes)
         removal = StorageRemoval(prune.names, volumes=volumes, build_cache=prune.cache_bytes > 0)
         async with semaphore:
@@ -52,12 +55,13 @@ async def remove_unused(client: Client, prunes: Sequence[NodePrunePlan]) -> list
                 done = [result async for result in client.remove_storage(prune.node, removal)]
                 failed = [result for result in done if result.problem]
                 problems.extend(
-                    f"{prune.node}: {result.name} stays: {result.problem}" for result in failed
+                    f"{prune.node}: cannot remove {result.name}: {result.problem}"
+                    for result in failed
                 )
             except DrayError as error:
                 problems.append(f"{prune.node}: {error}")
 
     async with asyncio.TaskGroup() as group:
         for plan in prunes:
-            group.create_task(on(plan))
+            group.create_task(prune_node(plan))
     return problems

@@ -34,8 +34,8 @@ if TYPE_CHECKING:
 __all__ = ["check_backup", "check_node", "copy", "discard", "restore", "save"]
 
 CHUNK_BYTES: Final = 1_048_576
-_CONTENT: Final = "/."  # of the volume, without a directory around it
-_UNDELETABLE: Final = frozenset({"schg", "sappnd"})  # immutable, append only
+_VOLUME_CONTENT_PATH: Final = "/."  # of the volume, without a directory around it
+_UNDELETABLE_FILE_FLAGS: Final = frozenset({"schg", "sappnd"})  # immutable, append only
 
 
 def check_backup(path: Path) -> Backup:
@@ -61,7 +61,9 @@ async def check_node(client: Client, volume: VolumeTarget) -> None:
     """
     head = b""
     try:
-        async with contextlib.aclosing(client.copy_from_task(_manifest_of(volume))) as pieces:
+        async with contextlib.aclosing(
+            client.copy_from_task(_manifest_copy_options(volume))
+        ) as pieces:
             async for piece in pieces:
                 head += piece
                 if len(head) > len(MANIFEST_HEADER):
@@ -69,7 +71,7 @@ async def check_node(client: Client, volume: VolumeTarget) -> None:
     except DrayError as error:
         if error.code is not ErrorCode.NOT_FOUND:
             raise
-    _check_header(head, volume)
+    _check_manifest_header(head, volume)
 
 
 async def save(
@@ -94,7 +96,7 @@ async def save(
     try:
         await asyncio.to_thread(partial.touch, 0o600, exist_ok=False)
         with await asyncio.to_thread(partial.open, "wb") as file:
-            await _download(client, _archive_of(volume), file)
+            await _download_to_file(client, _archive_copy_options(volume), file)
             backup = await asyncio.to_thread(finalize_backup, file, partial)
         warning = await _verify_backup(client, volume, partial, backup, is_in_use=is_in_use)
         await asyncio.to_thread(publish, partial, path)
@@ -114,8 +116,8 @@ async def _verify_backup(
             "the volume"
         )
     with tempfile.TemporaryFile() as manifest:
-        await _download(client, _manifest_of(volume), manifest)
-        entries = _entries(manifest, volume)
+        await _download_to_file(client, _manifest_copy_options(volume), manifest)
+        entries = _read_manifest(manifest, volume)
         difference = await asyncio.to_thread(compare_manifests, entries, read_entries(path))
     if difference and not is_in_use:
         raise FailedPrecondition(
@@ -137,7 +139,7 @@ async def restore(client: Client, volume: VolumeTarget, path: Path) -> None:
             while piece := await asyncio.to_thread(file.read, CHUNK_BYTES):
                 yield piece
 
-    await client.copy_to_task(_replacement_of(volume), pieces())
+    await client.copy_to_task(_replace_copy_options(volume), pieces())
 
 
 async def copy(client: Client, source: VolumeTarget, target: VolumeTarget) -> None:
@@ -152,9 +154,11 @@ async def copy(client: Client, source: VolumeTarget, target: VolumeTarget) -> No
     # After a failure here the node removes what it has created. What else is there may be the copy
     # of another move, whose source is about to go.
     try:
-        async with contextlib.aclosing(client.copy_from_task(_archive_of(source))) as archive:
+        async with contextlib.aclosing(
+            client.copy_from_task(_archive_copy_options(source))
+        ) as archive:
             new = dataclasses.replace(target, is_new=True)
-            await client.copy_to_task(_replacement_of(new), archive)
+            await client.copy_to_task(_replace_copy_options(new), archive)
     except DrayError as error:
         error.hint = f"the volume stays on {source.node}; {hint if error.retryable else error.hint}"
         error.hint = error.hint.removesuffix("; ")
@@ -170,10 +174,12 @@ async def copy(client: Client, source: VolumeTarget, target: VolumeTarget) -> No
 async def _verify_copy(client: Client, source: VolumeTarget, target: VolumeTarget) -> None:
     with tempfile.TemporaryFile() as original, tempfile.TemporaryFile() as copied:
         # The source last: the less time passes between its manifest and its removal, the better.
-        await _download(client, _manifest_of(target), copied)
-        await _download(client, _manifest_of(source), original)
-        entries = map(_check_deletable, _entries(original, source))
-        difference = await asyncio.to_thread(compare_manifests, entries, _entries(copied, target))
+        await _download_to_file(client, _manifest_copy_options(target), copied)
+        await _download_to_file(client, _manifest_copy_options(source), original)
+        entries = map(_check_deletable, _read_manifest(original, source))
+        difference = await asyncio.to_thread(
+            compare_manifests, entries, _read_manifest(copied, target)
+        )
     if difference:
         raise FailedPrecondition(
             f"the copy on {target.node} is not exact, so the volume stays on {source.node}: "
@@ -184,7 +190,7 @@ async def _verify_copy(client: Client, source: VolumeTarget, target: VolumeTarge
 
 def _check_deletable(entry: Entry) -> Entry:
     """Refuse a file at which the engine would stop, halfway through removing the original."""
-    if _UNDELETABLE.intersection(entry.flags):
+    if _UNDELETABLE_FILE_FLAGS.intersection(entry.flags):
         raise FailedPrecondition(
             f"{display_path(entry.path)} is immutable or append-only, so the volume is not moved",
             hint="clear the attribute on its node with `chattr -i -a`",
@@ -202,19 +208,19 @@ async def discard(client: Client, volume: VolumeTarget) -> str:
     return "; ".join(filter(None, problems))
 
 
-async def _download(client: Client, options: CopyOptions, file: IO[bytes]) -> None:
+async def _download_to_file(client: Client, options: CopyOptions, file: IO[bytes]) -> None:
     async with contextlib.aclosing(client.copy_from_task(options)) as pieces:
         async for piece in pieces:
             await asyncio.to_thread(file.write, piece)
 
 
-def _entries(manifest: IO[bytes], volume: VolumeTarget) -> Iterator[Entry]:
+def _read_manifest(manifest: IO[bytes], volume: VolumeTarget) -> Iterator[Entry]:
     manifest.seek(0)
-    _check_header(manifest.read(len(MANIFEST_HEADER)), volume)
+    _check_manifest_header(manifest.read(len(MANIFEST_HEADER)), volume)
     yield from map(Entry.decode, manifest)
 
 
-def _check_header(head: bytes, volume: VolumeTarget) -> None:
+def _check_manifest_header(head: bytes, volume: VolumeTarget) -> None:
     if not head.startswith(MANIFEST_HEADER):
         raise FailedPrecondition(
             f"{volume.node} or a manager runs an earlier release of dray, which cannot verify a "
@@ -223,14 +229,14 @@ def _check_header(head: bytes, volume: VolumeTarget) -> None:
         )
 
 
-def _archive_of(volume: VolumeTarget) -> CopyOptions:
-    return CopyOptions(TaskTarget(), _CONTENT, volume=volume, is_exact=True)
+def _archive_copy_options(volume: VolumeTarget) -> CopyOptions:
+    return CopyOptions(TaskTarget(), _VOLUME_CONTENT_PATH, volume=volume, is_exact=True)
 
 
-def _manifest_of(volume: VolumeTarget) -> CopyOptions:
-    return CopyOptions(TaskTarget(), _CONTENT, volume=volume, is_manifest=True)
+def _manifest_copy_options(volume: VolumeTarget) -> CopyOptions:
+    return CopyOptions(TaskTarget(), _VOLUME_CONTENT_PATH, volume=volume, is_manifest=True)
 
 
-def _replacement_of(volume: VolumeTarget) -> CopyOptions:
+def _replace_copy_options(volume: VolumeTarget) -> CopyOptions:
     replaced = dataclasses.replace(volume, is_emptied=True)
-    return CopyOptions(TaskTarget(), _CONTENT, keep_owner=True, volume=replaced)
+    return CopyOptions(TaskTarget(), _VOLUME_CONTENT_PATH, keep_owner=True, volume=replaced)

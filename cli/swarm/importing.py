@@ -86,11 +86,11 @@ async def make_plan(
 def _write_files_and_plan(
     directory: Path, context: Context, listing: SwarmSnapshot, nodes: Sequence[Node]
 ) -> Plan:
-    known = match_nodes(listing.nodes, nodes)
+    swarm_nodes = match_nodes(listing.nodes, nodes)
     all_stacks = group_into_stacks(listing.services)
     environment = dict(context.settings.environment)
     dray_only_nodes = sorted(
-        {machine.record.name for machine in nodes} - {machine.name for machine in known}
+        {machine.record.name for machine in nodes} - {machine.name for machine in swarm_nodes}
     )
     digests = read_digests(directory)
     written = {}
@@ -98,7 +98,7 @@ def _write_files_and_plan(
         file = directory / stack.project / COMPOSE_NAME
         ended = completed_services(stack, listing)
         try:
-            files = stack_files(stack, listing, known, ended, dray_only_nodes)
+            files = stack_files(stack, listing, swarm_nodes, ended, dray_only_nodes)
         except (InvalidRequest, NotFound) as error:
             if not is_changed(directory, stack.project, digests):  # no hand-written file
                 written[stack.project] = WrittenStack(str(file), problems=(error.message,))
@@ -107,13 +107,13 @@ def _write_files_and_plan(
         else:
             for path in write_stack(directory, stack.project, files, digests):
                 context.warn(f"{path} is kept: it differs from what the Swarm has now")
-        written[stack.project] = _read_back(file, stack, ended, environment)
-    plan = plan_migration(listing, all_stacks, known, written)
+        written[stack.project] = _inspect_stack_file(file, stack, ended, environment)
+    plan = plan_migration(listing, all_stacks, swarm_nodes, written)
     write_plan(directory, plan, digests)
     return plan
 
 
-def _read_back(
+def _inspect_stack_file(
     file: Path, stack: Stack, ended: Collection[str], environment: Mapping[str, str]
 ) -> WrittenStack:
     """Load a stack's file as it is on disk, since the user may have edited it."""
@@ -176,21 +176,21 @@ async def apply_plan(
     swarm = SwarmServices(engine, clock, timeout_s)
     try:
         async with cluster.client() as client:
-            await _check_nodes(client)
+            await _check_nodes_support_port_takeover(client)
             await Migrator(swarm, client, context, clock, timeout_s).prepare(plan)
         for step in steps:
             projects = tuple(stack.project for stack in step)
             context.warn(f"moving {', '.join(projects)}")
             async with cluster.client() as client:
                 await _import_secrets(listing, step, cluster, client, engine, clock)
-                mover = Migrator(swarm, client, context, clock, timeout_s)
-                pause_s = await mover.move(step)
+                migrator = Migrator(swarm, client, context, clock, timeout_s)
+                pause_s = await migrator.move(step)
             yield MovedStep(projects, pause_s)
     finally:
         await cluster.close()
 
 
-async def _check_nodes(client: Client) -> None:
+async def _check_nodes_support_port_takeover(client: Client) -> None:
     """Refuse nodes that would not understand how ports are taken over."""
     for node in (await client.list_nodes()).nodes:
         if node.info is not None and node.info.wire_minor < _PORT_TAKEOVER_WIRE_MINOR:

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Migrator"]
 
-_HEAD_START_S: Final = 30.0  # to start before the services they may need are stopped
-_PUBLISH_TIMEOUT_S: Final = 40.0  # nodes check their ports at least every 30 s
+_EARLY_START_TIMEOUT_S: Final = 30.0  # to start before the services they may need are stopped
+_PORT_PUBLISH_TIMEOUT_S: Final = 40.0  # nodes check their ports at least every 30 s
 _DRAIN_DELAY_S: Final = 3.0  # for requests in flight on the Swarm's containers
 _POLL_INTERVAL_S: Final = 0.2
 
@@ -69,10 +69,10 @@ class Migrator:
 
     async def prepare(self, plan: Plan) -> None:
         """Give dray's nodes the labels and the availability that they have in the Swarm."""
-        for machine in plan.machines:
-            if machine.is_joined and (machine.labels or machine.availability):
+        for node in plan.machines:
+            if node.is_joined and (node.labels or node.availability):
                 await self._client.update_node(
-                    machine.name, labels=machine.labels, availability=machine.availability
+                    node.name, labels=node.labels, availability=node.availability
                 )
 
     async def move(self, step: Sequence[StackMigration]) -> float:
@@ -86,7 +86,7 @@ class Migrator:
         """
         loaded = [await asyncio.to_thread(self._load_project, stack) for stack in step]
         projects = [project for project in loaded if project.services]  # the others have completed
-        credentials = await self._credentials(projects)
+        credentials = await self._read_registry_logins(projects)
         for project in projects:
             await self._check_placeable(project, credentials)
         paused = _services_by_strategy(step, MigrationStrategy.PAUSED)
@@ -102,11 +102,11 @@ class Migrator:
                 await self._swarm.stop(paused.values())
                 started = _with_port_takeover(projects, PublishMode.HOST)
                 ran_s = await self._apply_and_wait(
-                    started, credentials, _with_replicas(step, paused)
+                    started, credentials, _exclude_zero_replica_services(step, paused)
                 )
                 pause_s = max(0.0, ran_s - started_s)  # nothing may have had to run
             await self._apply_and_wait(_with_port_takeover(projects, *PublishMode), credentials)
-            await self._wait_until_published(projects)
+            await self._wait_until_ports_published(projects)
             for stack in step:
                 await asyncio.to_thread(freeze_stack_files, Path(stack.file))
         except BaseException:  # including a lost terminal while showing progress
@@ -134,7 +134,7 @@ class Migrator:
             )
         return loaded.project
 
-    async def _credentials(self, projects: Iterable[ProjectSpec]) -> Mapping[str, bytes]:
+    async def _read_registry_logins(self, projects: Iterable[ProjectSpec]) -> Mapping[str, bytes]:
         registries = {
             registry_of(service.task.container.image.reference)
             for project in projects
@@ -154,7 +154,7 @@ class Migrator:
             if pending.slots and pending.slots[0].project == project.name:
                 service = pending.slots[0].service
                 raise FailedPrecondition(
-                    f"no machine of dray can run {project.name}/{service}: {pending.summary}",
+                    f"no dray node can run {project.name}/{service}: {pending.summary}",
                     hint=(
                         "nothing was changed; correct that, or its file, and run the command again"
                     ),
@@ -186,7 +186,7 @@ class Migrator:
             await self._apply_and_wait(parts, credentials)
             return
         try:
-            async with asyncio.timeout(_HEAD_START_S):
+            async with asyncio.timeout(_EARLY_START_TIMEOUT_S):
                 await self._apply_and_wait(parts, credentials)
         except (TimeoutError, FailedPrecondition):
             pass
@@ -220,11 +220,13 @@ class Migrator:
                 if service.kind not in (ChangeKind.REMOVED, ChangeKind.KEPT)
             }
             applied.append((project.name, Progress(wanted)))
-        ran_s = 0.0
+        running_since_s = 0.0
         for name, progress in applied:
             project_awaited = {service for project, service in awaited if project == name}
-            ran_s = max(ran_s, await self._wait_until_converged(name, progress, project_awaited))
-        return ran_s
+            running_since_s = max(
+                running_since_s, await self._wait_until_converged(name, progress, project_awaited)
+            )
+        return running_since_s
 
     async def _wait_until_converged(
         self, project: str, progress: Progress, awaited: set[str]
@@ -238,7 +240,9 @@ class Migrator:
             nonlocal ran_s
             show(lines)
             watched = [
-                standing for standing in progress.service_progress() if standing.service in awaited
+                service_progress
+                for service_progress in progress.service_progress()
+                if service_progress.service in awaited
             ]
             if (
                 watched
@@ -261,12 +265,12 @@ class Migrator:
             raise FailedPrecondition(f"{project} is not running: {reason}")
         return ran_s
 
-    async def _wait_until_published(self, projects: Iterable[ProjectSpec]) -> None:
+    async def _wait_until_ports_published(self, projects: Iterable[ProjectSpec]) -> None:
         """Wait until no node reports that another program still holds a published port."""
         names = {
             f"{project.name}/{service.name}" for project in projects for service in project.services
         }
-        deadline_s = self._clock.monotonic_s() + _PUBLISH_TIMEOUT_S
+        deadline_s = self._clock.monotonic_s() + _PORT_PUBLISH_TIMEOUT_S
         while True:
             nodes = (await self._client.list_nodes()).nodes
             conflicts = [
@@ -300,7 +304,7 @@ class Migrator:
             names = ", ".join("/".join(key) for key in paused)
             reason = f" ({error.message})" if isinstance(error, DrayError) else ""
             raise DeadlineExceeded(
-                f"what dray has started does not stop{reason}: {names or 'it'} must not run twice",
+                f"dray's tasks did not stop{reason}, and {names or 'they'} must not run twice",
                 hint="see `dray ps`; then run the command again",
             ) from error
         await self._swarm.start_again(paused.values())
@@ -345,7 +349,7 @@ def _with_port_takeover(projects: Iterable[ProjectSpec], *modes: PublishMode) ->
     ]
 
 
-def _with_replicas(
+def _exclude_zero_replica_services(
     step: Iterable[StackMigration], services: Collection[tuple[str, str]]
 ) -> set[tuple[str, str]]:
     """Return the given services except those scaled to 0."""

@@ -28,7 +28,7 @@ __all__ = [
 ]
 
 COMPOSE_NAME: Final = "compose.yaml"
-_PLAN_NAME: Final = "plan.json"
+_PLAN_FILE_NAME: Final = "plan.json"
 _DIGESTS_KEY: Final = "files"  # in the plan: SHA-256 of each file as it was written, by its path
 _PROJECT_NAME_VARIABLE: Final = "COMPOSE_PROJECT_NAME"
 _DIRECTORY_MODE: Final = 0o700  # variables often hold passwords
@@ -36,19 +36,19 @@ _DIRECTORY_MODE: Final = 0o700  # variables often hold passwords
 
 def read_digests(directory: Path) -> dict[str, str]:
     """Return the digests of the generated files; files written by the user have none."""
-    digests = _read_plan(directory).get(_DIGESTS_KEY)
+    digests = _read_plan_file(directory).get(_DIGESTS_KEY)
     return dict(digests) if isinstance(digests, dict) else {}
 
 
-def _read_plan(directory: Path) -> dict[str, Any]:
+def _read_plan_file(directory: Path) -> dict[str, Any]:
     try:
-        plan = json.loads((directory / _PLAN_NAME).read_bytes())
+        plan = json.loads((directory / _PLAN_FILE_NAME).read_bytes())
     except (OSError, ValueError):  # then all files count as changed, and stay
         return {}
     return plan if isinstance(plan, dict) else {}
 
 
-def _digest(content: bytes) -> str:
+def _sha256_hex(content: bytes) -> str:
     return hashlib.sha256(content).hexdigest()
 
 
@@ -57,7 +57,7 @@ def is_changed(directory: Path, project: str, digests: Mapping[str, str]) -> boo
     path = directory / project / COMPOSE_NAME
     if not path.is_file():
         return False
-    return digests.get(f"{project}/{COMPOSE_NAME}") != _digest(path.read_bytes())
+    return digests.get(f"{project}/{COMPOSE_NAME}") != _sha256_hex(path.read_bytes())
 
 
 def write_stack(
@@ -88,12 +88,12 @@ def write_stack(
         except OSError as error:
             raise FailedPrecondition(f"cannot write {path}: {error.strerror}") from error
         key = f"{project}/{name}"
-        if before not in (None, content) and digests.get(key) != _digest(before or b""):
+        if before not in (None, content) and digests.get(key) != _sha256_hex(before or b""):
             kept.append(str(path))
             continue
         if before != content:
             write_file(path, content)
-        digests[key] = _digest(content)
+        digests[key] = _sha256_hex(content)
     return tuple(kept)
 
 
@@ -116,7 +116,7 @@ def write_plan(directory: Path, plan: Plan, digests: Mapping[str, str]) -> None:
     except OSError as error:
         raise FailedPrecondition(f"cannot write {directory}: {error.strerror}") from error
     values: Any = plan.plain()
-    _write_plan(directory, values | {_DIGESTS_KEY: dict(digests)})
+    _write_plan_file(directory, values | {_DIGESTS_KEY: dict(digests)})
 
 
 def freeze_stack_files(file: Path) -> None:
@@ -134,9 +134,9 @@ def freeze_stack_files(file: Path) -> None:
         for key, digest in read_digests(directory).items()
         if not key.startswith(f"{project}/")
     }
-    if plan := _read_plan(directory):
-        _write_plan(directory, plan | {_DIGESTS_KEY: digests})
+    if plan := _read_plan_file(directory):
+        _write_plan_file(directory, plan | {_DIGESTS_KEY: digests})
 
 
-def _write_plan(directory: Path, plan: Mapping[str, Any]) -> None:
-    write_file(directory / _PLAN_NAME, f"{json.dumps(plan, indent=2)}\n".encode())
+def _write_plan_file(directory: Path, plan: Mapping[str, Any]) -> None:
+    write_file(directory / _PLAN_FILE_NAME, f"{json.dumps(plan, indent=2)}\n".encode())

@@ -15,7 +15,7 @@ from dray.host.engine_client import EngineClient
 
 __all__ = ["read_swarm"]
 
-_MOUNTS: Final = Path("/proc/self/mounts")
+_PROC_MOUNTS_PATH: Final = Path("/proc/self/mounts")
 _NETWORK_FILE_SYSTEMS: Final = frozenset(
     {
         "ceph", "cifs", "fuse.glusterfs", "fuse.juicefs", "fuse.sshfs", "lustre", "nfs", "nfs4",
@@ -32,10 +32,11 @@ async def read_swarm(engine: EngineClient) -> SwarmSnapshot:
         DrayError: This host is no manager of one, or its engine does not respond.
     """
     services = await call_swarm(engine, lambda api: api.services()) or []
-    networks = await _networks(engine, services)
+    networks = await _fetch_networks(engine, services)
     return SwarmSnapshot(
         services=tuple(
-            _name_predefined_networks(original_service(service), networks) for service in services
+            _replace_predefined_network_ids(original_service(service), networks)
+            for service in services
         ),
         held={
             get_string(service, "ID"): saved_data_nodes(service)
@@ -47,11 +48,11 @@ async def read_swarm(engine: EngineClient) -> SwarmSnapshot:
         networks=tuple(networks.values()),
         configs=tuple(await call_swarm(engine, lambda api: api.configs()) or ()),
         secrets=tuple(await call_swarm(engine, lambda api: api.secrets()) or ()),
-        network_mount_points=await asyncio.to_thread(_network_mount_points),
+        network_mount_points=await asyncio.to_thread(_read_network_mount_points),
     )
 
 
-async def _networks(engine: EngineClient, services: list[Json]) -> dict[str, Json]:
+async def _fetch_networks(engine: EngineClient, services: list[Json]) -> dict[str, Json]:
     """Return the Swarm's networks by id, also those that it does not list."""
     listed = await call_swarm(engine, lambda api: api.networks())
     networks = {
@@ -60,7 +61,7 @@ async def _networks(engine: EngineClient, services: list[Json]) -> dict[str, Jso
         if get_string(network, "Scope") == "swarm"
     }
     for service in services:
-        for attached in get_objects(_template(service), "Networks"):
+        for attached in get_objects(_get_task_template(service), "Networks"):
             target = get_string(attached, "Target")
             if target not in networks:
                 networks[target] = await _inspect_network(engine, target)
@@ -72,13 +73,13 @@ async def _inspect_network(engine: EngineClient, network_id: str) -> Json:
     return network
 
 
-def _template(service: Json) -> Json:
+def _get_task_template(service: Json) -> Json:
     return get_object(get_object(service, "Spec"), "TaskTemplate")
 
 
-def _name_predefined_networks(service: Json, networks: dict[str, Json]) -> Json:
+def _replace_predefined_network_ids(service: Json, networks: dict[str, Json]) -> Json:
     """Return a service in which an engine's own network has its name, in place of an id."""
-    template = _template(service)
+    template = _get_task_template(service)
     targets = []
     for attached in get_objects(template, "Networks"):
         name = get_string(networks[get_string(attached, "Target")], "Name")
@@ -87,7 +88,9 @@ def _name_predefined_networks(service: Json, networks: dict[str, Json]) -> Json:
     return service | {"Spec": spec}
 
 
-def _network_mount_points() -> tuple[str, ...]:
+def _read_network_mount_points() -> tuple[str, ...]:
     """Return where this host has mounted network file systems."""
-    mounts = (line.split(" ") for line in _MOUNTS.read_text("utf-8", "replace").splitlines())
+    mounts = (
+        line.split(" ") for line in _PROC_MOUNTS_PATH.read_text("utf-8", "replace").splitlines()
+    )
     return tuple(sorted(fields[1] for fields in mounts if fields[2] in _NETWORK_FILE_SYSTEMS))

@@ -31,8 +31,8 @@ _TASK_LIFETIME_S: Final = 120  # it then exits, in case this command cannot remo
 _START_TIMEOUT_S: Final = 60.0
 _POLL_INTERVAL_S: Final = 0.2
 _SYSTEM_DIRECTORIES: Final = ("usr", "bin", "lib", "lib64")  # the last three may link into usr
-_CAT: Final = "/usr/bin/cat"
-_SLEEP: Final = "/usr/bin/sleep"
+_CAT_PATH: Final = "/usr/bin/cat"
+_SLEEP_PATH: Final = "/usr/bin/sleep"
 
 
 async def extract_secrets(
@@ -53,8 +53,7 @@ async def extract_secrets(
     node_spec = get_object(await call_swarm(engine, lambda api: api.inspect_node(node)), "Spec")
     if get_string(node_spec, "Availability") != "active":
         raise FailedPrecondition(
-            "secrets can only be read by a task of the Swarm on this machine, and the Swarm "
-            "starts none here",
+            "secrets can only be read by a Swarm task on this host, and the Swarm starts none here",
             hint=(
                 "run it on another manager, or set this one active for a moment: `docker node "
                 "update --availability active`"
@@ -64,19 +63,19 @@ async def extract_secrets(
         get_string(secret, "ID"): get_string(get_object(secret, "Spec"), "Name")
         for secret in listed
     }
-    directories = await asyncio.to_thread(_system_directories)
-    spec = _helper_service_spec(node, names, directories)
+    directories = await asyncio.to_thread(_find_system_directories)
+    spec = _build_helper_service_spec(node, names, directories)
     async with (
         _temporary_image(engine, directories) as image,
         _temporary_service(engine, clock, spec, image) as container,
     ):
         return {
-            name: await _read_file(engine, container, f"/run/secrets/{secret_id}")
+            name: await _read_container_file(engine, container, f"/run/secrets/{secret_id}")
             for secret_id, name in names.items()
         }
 
 
-def _system_directories() -> dict[str, bool]:
+def _find_system_directories() -> dict[str, bool]:
     """Return the host's program directories, and whether each is a symlink into /usr."""
     paths = {name: Path("/") / name for name in _SYSTEM_DIRECTORIES}
     return {name: path.is_symlink() for name, path in paths.items() if path.is_dir()}
@@ -107,7 +106,7 @@ async def _temporary_image(
         await call_swarm(engine, lambda api: api.remove_image(name, force=True))
 
 
-def _helper_service_spec(
+def _build_helper_service_spec(
     node: str, names: Mapping[str, str], directories: Mapping[str, bool]
 ) -> Json:
     """Return a service that has secrets, each under its id, and no image yet."""
@@ -115,7 +114,7 @@ def _helper_service_spec(
         "Name": f"dray-import-{secrets.token_hex(8)}",
         "TaskTemplate": {
             "ContainerSpec": {
-                "Command": [_SLEEP, str(_TASK_LIFETIME_S)],
+                "Command": [_SLEEP_PATH, str(_TASK_LIFETIME_S)],
                 "StopSignal": "SIGKILL",
                 "Mounts": [
                     {
@@ -159,7 +158,7 @@ async def _temporary_service(
         yield await _wait_for_container(engine, clock, service_id)
     finally:
         await call_swarm(engine, lambda api: api.remove_service(service_id))
-        await _wait_until_gone(engine, clock, service_id)
+        await _wait_until_tasks_removed(engine, clock, service_id)
 
 
 async def _wait_for_container(engine: EngineClient, clock: Clock, service: str) -> str:
@@ -184,17 +183,17 @@ async def _wait_for_container(engine: EngineClient, clock: Clock, service: str) 
     )
 
 
-async def _wait_until_gone(engine: EngineClient, clock: Clock, service: str) -> None:
+async def _wait_until_tasks_removed(engine: EngineClient, clock: Clock, service: str) -> None:
     """Wait until a removed service has no task; until then its image is in use."""
     deadline_s = clock.monotonic_s() + _START_TIMEOUT_S
     while await list_tasks(engine, service) and clock.monotonic_s() < deadline_s:
         await clock.sleep(_POLL_INTERVAL_S)
 
 
-async def _read_file(engine: EngineClient, container: str, path: str) -> bytes:
+async def _read_container_file(engine: EngineClient, container: str, path: str) -> bytes:
     """Return a file's content in a container."""
     created = await call_swarm(
-        engine, lambda api: api.exec_create(container, [_CAT, path], user="0")
+        engine, lambda api: api.exec_create(container, [_CAT_PATH, path], user="0")
     )
     exec_id = get_string(created, "Id")
     # `exec_start` loses output that arrives together with the response's headers.

@@ -18,7 +18,7 @@ from dray.host.engine_client import EngineClient
 __all__ = ["SwarmServices"]
 
 _POLL_INTERVAL_S: Final = 0.1
-_FINISHED_STATES: Final = frozenset(
+_FINISHED_TASK_STATES: Final = frozenset(
     {"complete", "shutdown", "failed", "rejected", "remove", "orphaned"}
 )
 
@@ -39,18 +39,20 @@ class SwarmServices:
             DeadlineExceeded: Some tasks are still running.
         """
         listing = await read_swarm(self._engine)
-        for service in await self._fetch(services):
+        for service in await self._fetch_services(services):
             if not is_suspended(service):
                 homes = find_service_data(service, listing).homes
                 pins = data_constraints(service, listing)
-                await self._update(service, stopped_spec(get_object(service, "Spec"), homes, pins))
+                await self._update_service(
+                    service, stopped_spec(get_object(service, "Spec"), homes, pins)
+                )
         await self._wait_until_stopped(services)
 
     async def start_again(self, services: Collection[str]) -> None:
         """Restore stopped services to their saved specs."""
-        for service in await self._fetch(services):
+        for service in await self._fetch_services(services):
             if is_suspended(service):
-                await self._update(service, get_object(original_service(service), "Spec"))
+                await self._update_service(service, get_object(original_service(service), "Spec"))
 
     async def remove(self, services: Collection[str]) -> None:
         """Remove services, and wait until their tasks have stopped.
@@ -58,18 +60,18 @@ class SwarmServices:
         Raises:
             DeadlineExceeded: Some tasks are still running.
         """
-        for service in await self._fetch(services):
+        for service in await self._fetch_services(services):
             await self._remove_service(get_string(service, "ID"))
         await self._wait_until_stopped(services)
 
     async def _remove_service(self, service_id: str) -> None:
         await call_swarm(self._engine, lambda api: api.remove_service(service_id))
 
-    async def _fetch(self, services: Collection[str]) -> list[Json]:
+    async def _fetch_services(self, services: Collection[str]) -> list[Json]:
         listed: list[Any] = await call_swarm(self._engine, lambda api: api.services()) or []
         return [service for service in listed if get_string(service, "ID") in services]
 
-    async def _update(self, service: Json, spec: Json) -> None:
+    async def _update_service(self, service: Json, spec: Json) -> None:
         # `update_service` would drop fields that it does not know, and replace the service's
         # registry login with this user's.
         path = f"/services/{get_string(service, 'ID')}/update"
@@ -82,7 +84,7 @@ class SwarmServices:
             task
             for task in await list_tasks(self._engine, *services)
             if get_string(task, "NodeID")
-            and get_string(get_object(task, "Status"), "State") not in _FINISHED_STATES
+            and get_string(get_object(task, "Status"), "State") not in _FINISHED_TASK_STATES
         ]:
             if self._clock.monotonic_s() >= deadline_s:
                 node = get_string(running[0], "NodeID")

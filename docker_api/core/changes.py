@@ -41,7 +41,7 @@ __all__ = [
     "project_key_of",
 ]
 
-_TOKENS: Final = ("identitytoken", "registrytoken")
+_TOKEN_FIELDS: Final = ("identitytoken", "registrytoken")
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ def project_key_of(asked: Json) -> ProjectKey:
     return ProjectKey(project, name.removeprefix(f"{project}_"))
 
 
-def _labels(spec: Json) -> StringMap:
+def _parse_user_labels(spec: Json) -> StringMap:
     labels = get_string_map(spec, "Labels")
     return string_map({key: labels[key] for key in labels if key not in (STACK_LABEL, IMAGE_LABEL)})
 
@@ -69,10 +69,10 @@ def _labels(spec: Json) -> StringMap:
 
 def parse_network(asked: Json) -> tuple[str, NetworkSpec]:
     """Return the project of a new network, and the network."""
-    place = project_key_of(asked)
+    project_key = project_key_of(asked)
     pools = get_objects(get_object(asked, "IPAM"), "Config")
-    return place.project, NetworkSpec(
-        place.key,
+    return project_key.project, NetworkSpec(
+        project_key.key,
         get_string(asked, "Name"),
         internal=bool(asked.get("Internal")),
         attachable=bool(asked.get("Attachable")),
@@ -83,35 +83,35 @@ def parse_network(asked: Json) -> tuple[str, NetworkSpec]:
             if pool.get("Subnet")
         ),
         enable_ipv6=True if asked.get("EnableIPv6") else None,
-        labels=_labels(asked),
+        labels=_parse_user_labels(asked),
     )
 
 
 def parse_secret(asked: Json) -> tuple[str, SecretSpec]:
     """Return the project of a secret, and the secret."""
-    place, fields = _parse_secret_or_config(asked)
+    project_key, fields = _parse_secret_or_config(asked)
     driver = get_string(get_object(asked, "Driver"), "Name")
-    return place.project, SecretSpec(place.key, driver=driver, **fields)
+    return project_key.project, SecretSpec(project_key.key, driver=driver, **fields)
 
 
 def parse_config(asked: Json) -> tuple[str, ConfigSpec]:
     """Return the project of a config, and the config."""
-    place, fields = _parse_secret_or_config(asked)
-    return place.project, ConfigSpec(place.key, **fields)
+    project_key, fields = _parse_secret_or_config(asked)
+    return project_key.project, ConfigSpec(project_key.key, **fields)
 
 
 def _parse_secret_or_config(request: Json) -> tuple[ProjectKey, dict[str, Any]]:
     name = get_string(request, "Name")
     if not name:
-        raise InvalidRequest("it has no name")
+        raise InvalidRequest("the secret or config has no name")
     try:
         content = base64.b64decode(get_string(request, "Data"), validate=True)
     except ValueError as error:
-        raise InvalidRequest(f"the data of {name} is not in base 64") from error
+        raise InvalidRequest(f"the data of {name} is not valid base64") from error
     fields = {
         "name": name,
         "content": content,
-        "labels": _labels(request),
+        "labels": _parse_user_labels(request),
         "template_driver": get_string(get_object(request, "Templating"), "Name"),
     }
     return project_key_of(request), fields
@@ -143,19 +143,20 @@ def node_change(node: NodeRecord, role: str, asked: Json) -> NodeChange:
     """
     if get_string(asked, "Role") not in ("", role):
         raise Unimplemented(
-            f"node {node.name} is a {role}; that cannot be changed from another machine",
-            hint="run `dray join --manager` on the machine itself to make it a manager",
+            f"node {node.name} is a {role}; that cannot be changed from another node",
+            hint="run `dray join --manager` on the node itself to make it a manager",
         )
-    word = (get_string(asked, "Availability") or node.availability.name).upper()
-    if word not in Availability.__members__:
+    availability_name = (get_string(asked, "Availability") or node.availability.name).upper()
+    if availability_name not in Availability.__members__:
         raise InvalidRequest(
-            f"{word[:20].lower()!r} is not an availability: write active, pause or drain"
+            f"{availability_name[:20].lower()!r} is not an availability: "
+            "write active, pause or drain"
         )
     before, after = dict(node.labels), get_string_map(asked, "Labels")
     return NodeChange(
         {key: value for key, value in after.items() if before.get(key) != value},
         tuple(sorted(before.keys() - after.keys())),
-        Availability[word],
+        Availability[availability_name],
     )
 
 
@@ -174,8 +175,8 @@ def credentials(header: str, image: str) -> dict[str, bytes]:
         auth_config = parse_json(base64.urlsafe_b64decode(header + "=" * (-len(header) % 4)))
         name, password = auth_config.get("username") or "", auth_config.get("password") or ""
     except (ValueError, AttributeError) as error:
-        raise InvalidRequest("X-Registry-Auth is not the base 64 of a JSON object") from error
-    entry = {key: str(auth_config[key]) for key in _TOKENS if auth_config.get(key)}
+        raise InvalidRequest("X-Registry-Auth is not a base64-encoded JSON object") from error
+    entry = {key: str(auth_config[key]) for key in _TOKEN_FIELDS if auth_config.get(key)}
     if name:
         entry["auth"] = base64.b64encode(f"{name}:{password}".encode()).decode()
     return {registry_of(image): json.dumps(entry, sort_keys=True).encode()} if entry else {}

@@ -25,8 +25,8 @@ from dray.errors import InvalidRequest, NotFound
 __all__ = ["ComposeFileBuilder", "KnownNames", "job_counts"]
 
 _NANOS_PER_CPU: Final = 1_000_000_000
-_ECHO_LENGTH_MAX: Final = 100
-_RECURSIVE: Final = {
+_QUOTED_INPUT_LENGTH_MAX: Final = 100
+_RECURSIVE_MODE_BY_BIND_OPTION: Final = {
     "NonRecursive": "disabled",
     "ReadOnlyNonRecursive": "writable",
     "ReadOnlyForceRecursive": "readonly",
@@ -65,31 +65,36 @@ class ComposeFileBuilder:
         task = get_object(spec, "TaskTemplate")
         if (runtime := get_string(task, "Runtime")) not in ("", "container"):
             raise InvalidRequest(
-                f"services of type {runtime[:_ECHO_LENGTH_MAX]!r} are not supported"
+                f"services of type {runtime[:_QUOTED_INPUT_LENGTH_MAX]!r} are not supported"
             )
         container = get_object(task, "ContainerSpec")
         definition = _drop_empty(
             {
-                **_container(container),
-                "volumes": [self._mount(mount) for mount in get_objects(container, "Mounts")],
+                **_convert_container_spec(container),
+                "volumes": [
+                    self._convert_mount(mount) for mount in get_objects(container, "Mounts")
+                ],
                 "secrets": [
-                    self._file("secrets", secret) for secret in get_objects(container, "Secrets")
+                    self._convert_file_reference("secrets", secret)
+                    for secret in get_objects(container, "Secrets")
                 ],
                 "configs": [
-                    self._file("configs", config) for config in get_objects(container, "Configs")
+                    self._convert_file_reference("configs", config)
+                    for config in get_objects(container, "Configs")
                 ],
-                "logging": _logging(get_object(task, "LogDriver")),
+                "logging": _convert_log_driver(get_object(task, "LogDriver")),
                 "ports": [
-                    _port(port) for port in get_objects(get_object(spec, "EndpointSpec"), "Ports")
+                    _convert_port(port)
+                    for port in get_objects(get_object(spec, "EndpointSpec"), "Ports")
                 ],
-                "deploy": _deploy(spec, task),
-                **self._networks(service, spec, task),
-                **_swap(get_object(task, "Resources")),
+                "deploy": _build_deploy_section(spec, task),
+                **self._convert_networks(service, spec, task),
+                **_convert_swap_limits(get_object(task, "Resources")),
             }
         )
         return {"name": self.names.project, "services": {service: definition}, **self.sections}
 
-    def _networks(self, service: str, spec: Json, task: Json) -> Json:
+    def _convert_networks(self, service: str, spec: Json, task: Json) -> Json:
         # Before API 1.44 they may be at the top level of the spec.
         attachments = get_objects(task, "Networks") or get_objects(spec, "Networks")
         targets = [str(attachment.get("Target", "")) for attachment in attachments]
@@ -116,13 +121,13 @@ class ComposeFileBuilder:
         """Resolve an id or name, declare it as external in the file, and return its key."""
         name = self.known[section].get(term)
         if name is None:
-            raise NotFound(f"{section[:-1]} {term[:_ECHO_LENGTH_MAX]} not found")
+            raise NotFound(f"{section[:-1]} {term[:_QUOTED_INPUT_LENGTH_MAX]} not found")
         declared: Mapping[str, Any] = getattr(self.names, section)
         key = next((key for key, entry in declared.items() if entry.name == name), name)
         self.sections.setdefault(section, {})[key] = {"external": True, "name": name}
         return key
 
-    def _file(self, section: str, reference: Json) -> Json:
+    def _convert_file_reference(self, section: str, reference: Json) -> Json:
         kind = section[:-1].capitalize()
         file = reference.get("File")
         if not isinstance(file, dict):
@@ -137,19 +142,21 @@ class ComposeFileBuilder:
                     section, reference_id if reference_id in self.known[section] else name
                 ),
                 "target": file.get("Name"),
-                "uid": _owner(file.get("UID")),
-                "gid": _owner(file.get("GID")),
+                "uid": _omit_root_id(file.get("UID")),
+                "gid": _omit_root_id(file.get("GID")),
                 "mode": file.get("Mode"),
             }
         )
 
-    def _mount(self, mount: Json) -> Json:
+    def _convert_mount(self, mount: Json) -> Json:
         kind, source = mount.get("Type"), str(mount.get("Source") or "")
         if kind == "volume" and source:
-            source = self._volume(source, get_object(mount, "VolumeOptions"))
+            source = self._declare_volume(source, get_object(mount, "VolumeOptions"))
         bind = get_object(mount, "BindOptions")
         volume, tmpfs = get_object(mount, "VolumeOptions"), get_object(mount, "TmpfsOptions")
-        recursive = [word for name, word in _RECURSIVE.items() if bind.get(name)]
+        recursive = [
+            word for name, word in _RECURSIVE_MODE_BY_BIND_OPTION.items() if bind.get(name)
+        ]
         creates_path = bool(bind.get("CreateMountpoint"))
         options = {
             "bind": {
@@ -179,7 +186,7 @@ class ComposeFileBuilder:
             }
         )
 
-    def _volume(self, name: str, options: Json) -> str:
+    def _declare_volume(self, name: str, options: Json) -> str:
         """Declare a volume and return its key; Docker creates volumes that do not exist."""
         declared = self.names.volumes
         prefix = f"{self.names.project}_"
@@ -193,7 +200,7 @@ class ComposeFileBuilder:
                 "name": name,
                 "driver": driver.get("Name"),
                 "driver_opts": get_object(driver, "Options"),
-                "labels": _labels(options),
+                "labels": _get_user_labels(options),
             }
         )
         return key
@@ -202,7 +209,7 @@ class ComposeFileBuilder:
 # --- the container ---
 
 
-def _container(spec: Json) -> Json:
+def _convert_container_spec(spec: Json) -> Json:
     limits = {
         str(ulimit.get("Name")): {"soft": ulimit.get("Soft", 0), "hard": ulimit.get("Hard", 0)}
         for ulimit in get_objects(spec, "Ulimits")
@@ -213,19 +220,19 @@ def _container(spec: Json) -> Json:
         "entrypoint": get_strings(spec, "Command"),
         "command": get_strings(spec, "Args"),
         "hostname": spec.get("Hostname"),
-        "environment": _environment(get_strings(spec, "Env")),
+        "environment": _convert_environment(get_strings(spec, "Env")),
         "working_dir": spec.get("Dir"),
         "user": spec.get("User"),
         "group_add": get_strings(spec, "Groups"),
-        "labels": _labels(spec),
+        "labels": _get_user_labels(spec),
         "init": spec.get("Init"),
         "stop_signal": spec.get("StopSignal"),
-        "stop_grace_period": _compose_duration(spec, "StopGracePeriod"),
+        "stop_grace_period": _convert_duration(spec, "StopGracePeriod"),
         "tty": spec.get("TTY"),
         "stdin_open": spec.get("OpenStdin"),
         "read_only": spec.get("ReadOnly"),
-        "healthcheck": _healthcheck(get_object(spec, "Healthcheck")),
-        "extra_hosts": _hosts(get_strings(spec, "Hosts")),
+        "healthcheck": _convert_healthcheck(get_object(spec, "Healthcheck")),
+        "extra_hosts": _convert_extra_hosts(get_strings(spec, "Hosts")),
         "dns": get_strings(dns, "Nameservers"),
         "dns_search": get_strings(dns, "Search"),
         "dns_opt": get_strings(dns, "Options"),
@@ -237,39 +244,39 @@ def _container(spec: Json) -> Json:
         ],
         "ulimits": limits,
         "oom_score_adj": spec.get("OomScoreAdj"),
-        "security_opt": list(_security(get_object(spec, "Privileges"))),
+        "security_opt": list(_convert_privileges(get_object(spec, "Privileges"))),
     }
 
 
-def _environment(variables: Iterable[str]) -> dict[str, str | None]:
+def _convert_environment(variables: Iterable[str]) -> dict[str, str | None]:
     """Return variables by name; one without a value unsets the image's variable."""
     split = (str(variable).partition("=") for variable in variables)
     return {name: value if equals else None for name, equals, value in split}
 
 
-def _hosts(lines: Iterable[str]) -> list[str]:
+def _convert_extra_hosts(lines: Iterable[str]) -> list[str]:
     """Return lines of /etc/hosts as `name=address`."""
     split = (str(line).split() for line in lines)
     return [f"{name}={address}" for address, *names in split for name in names]
 
 
-def _healthcheck(check: Json) -> Json:
+def _convert_healthcheck(check: Json) -> Json:
     check = CaseInsensitiveFields(
         (name, value) for name, value in check.items() if value != 0
     )  # 0 inherits
     return _drop_empty(
         {
             "test": get_strings(check, "Test"),
-            "interval": _compose_duration(check, "Interval"),
-            "timeout": _compose_duration(check, "Timeout"),
-            "start_period": _compose_duration(check, "StartPeriod"),
-            "start_interval": _compose_duration(check, "StartInterval"),
+            "interval": _convert_duration(check, "Interval"),
+            "timeout": _convert_duration(check, "Timeout"),
+            "start_period": _convert_duration(check, "StartPeriod"),
+            "start_interval": _convert_duration(check, "StartInterval"),
             "retries": check.get("Retries"),
         }
     )
 
 
-def _security(privileges: Json) -> Iterable[str]:
+def _convert_privileges(privileges: Json) -> Iterable[str]:
     if any(get_object(privileges, "CredentialSpec").values()):
         raise InvalidRequest("credential specs are for Windows, and not supported")
     if privileges.get("NoNewPrivileges"):
@@ -292,15 +299,15 @@ def _security(privileges: Json) -> Iterable[str]:
 # --- the service ---
 
 
-def _deploy(spec: Json, task: Json) -> Json:
+def _build_deploy_section(spec: Json, task: Json) -> Json:
     placement = get_object(task, "Placement")
     preferences = (
         get_object(preference, "Spread") for preference in get_objects(placement, "Preferences")
     )
     return _drop_empty(
         {
-            **_mode(get_object(spec, "Mode")),
-            "labels": _labels(spec),
+            **_convert_mode(get_object(spec, "Mode")),
+            "labels": _get_user_labels(spec),
             "endpoint_mode": get_object(spec, "EndpointSpec").get("Mode"),
             "placement": _drop_empty(
                 {
@@ -313,17 +320,17 @@ def _deploy(spec: Json, task: Json) -> Json:
                     "max_replicas_per_node": placement.get("MaxReplicas"),
                 }
             ),
-            "resources": _resources(get_object(task, "Resources")),
-            "restart_policy": _restart_policy(
+            "resources": _convert_resources(get_object(task, "Resources")),
+            "restart_policy": _convert_restart_policy(
                 get_object(task, "RestartPolicy"), get_object(spec, "Mode")
             ),
-            "update_config": _update_config(get_object(spec, "UpdateConfig")),
-            "rollback_config": _update_config(get_object(spec, "RollbackConfig")),
+            "update_config": _convert_update_config(get_object(spec, "UpdateConfig")),
+            "rollback_config": _convert_update_config(get_object(spec, "RollbackConfig")),
         }
     )
 
 
-def _mode(mode: Json) -> Json:
+def _convert_mode(mode: Json) -> Json:
     """Return the `mode` and `replicas` keys; Docker's default is one replica."""
     if mode.get("Global") is not None:
         return {"mode": "global"}
@@ -343,7 +350,7 @@ def job_counts(mode: Json) -> tuple[int, int]:
     return at_once, at_once if completions is None else completions
 
 
-def _resources(resources: Json) -> Json:
+def _convert_resources(resources: Json) -> Json:
     limits, reserved = get_object(resources, "Limits"), get_object(resources, "Reservations")
     generic = [
         get_object(resource, "DiscreteResourceSpec")
@@ -353,10 +360,12 @@ def _resources(resources: Json) -> Json:
         raise InvalidRequest("generic resources are supported as numbers, not by name")
     return _drop_empty(
         {
-            "limits": _drop_empty({**_cpu_and_memory(limits), "pids": limits.get("Pids") or None}),
+            "limits": _drop_empty(
+                {**_convert_cpu_and_memory(limits), "pids": limits.get("Pids") or None}
+            ),
             "reservations": _drop_empty(
                 {
-                    **_cpu_and_memory(reserved),
+                    **_convert_cpu_and_memory(reserved),
                     "generic_resources": [
                         {
                             "discrete_resource_spec": {
@@ -372,7 +381,7 @@ def _resources(resources: Json) -> Json:
     )
 
 
-def _cpu_and_memory(amounts: Json) -> Json:
+def _convert_cpu_and_memory(amounts: Json) -> Json:
     nanos, memory_bytes = get_integer(amounts, "NanoCPUs"), get_integer(amounts, "MemoryBytes")
     cpus, rest = divmod(nanos or 0, _NANOS_PER_CPU)
     return {
@@ -381,7 +390,7 @@ def _cpu_and_memory(amounts: Json) -> Json:
     }
 
 
-def _swap(resources: Json) -> Json:
+def _convert_swap_limits(resources: Json) -> Json:
     """Return the limits that Compose has beside `deploy`; it counts swap with the memory."""
     swap = get_integer(resources, "SwapBytes")
     if swap is not None and swap >= 0:
@@ -389,34 +398,34 @@ def _swap(resources: Json) -> Json:
     return {"memswap_limit": swap, "mem_swappiness": resources.get("MemorySwappiness")}
 
 
-def _restart_policy(policy: Json, mode: Json) -> Json:
+def _convert_restart_policy(policy: Json, mode: Json) -> Json:
     is_job = any(mode.get(kind) is not None for kind in _JOB_MODES)
     return _drop_empty(
         {
             "condition": policy.get("Condition") or ("on-failure" if is_job else "any"),
-            "delay": _compose_duration(policy, "Delay"),
+            "delay": _convert_duration(policy, "Delay"),
             "max_attempts": policy.get("MaxAttempts") or None,
-            "window": _compose_duration(policy, "Window"),
+            "window": _convert_duration(policy, "Window"),
         }
     )
 
 
-def _update_config(policy: Json) -> Json:
+def _convert_update_config(policy: Json) -> Json:
     if not policy:
         return {}
     return _drop_empty(
         {
             "parallelism": (get_integer(policy, "Parallelism") or 0),
-            "delay": _compose_duration(policy, "Delay"),
+            "delay": _convert_duration(policy, "Delay"),
             "failure_action": policy.get("FailureAction"),
-            "monitor": _compose_duration(policy, "Monitor") if policy.get("Monitor") else None,
+            "monitor": _convert_duration(policy, "Monitor") if policy.get("Monitor") else None,
             "max_failure_ratio": policy.get("MaxFailureRatio"),
             "order": policy.get("Order"),
         }
     )
 
 
-def _port(port: Json) -> Json:
+def _convert_port(port: Json) -> Json:
     published = port.get("PublishedPort")
     return _drop_empty(
         {
@@ -429,25 +438,25 @@ def _port(port: Json) -> Json:
     )
 
 
-def _logging(driver: Json) -> Json:
+def _convert_log_driver(driver: Json) -> Json:
     return _drop_empty({"driver": driver.get("Name"), "options": get_object(driver, "Options")})
 
 
 # --- values ---
 
 
-def _owner(number: Any) -> Any:
+def _omit_root_id(number: Any) -> Any:
     """Return a file's uid or gid, or None for root, which is the default."""
     return None if number == "0" else number
 
 
-def _labels(spec: Json) -> dict[str, str]:
+def _get_user_labels(spec: Json) -> dict[str, str]:
     """Return the labels without Docker's stack and image labels."""
     labels = get_string_map(spec, "Labels")
     return {key: value for key, value in labels.items() if key not in (STACK_LABEL, IMAGE_LABEL)}
 
 
-def _compose_duration(source: Json, name: str) -> str | None:
+def _convert_duration(source: Json, name: str) -> str | None:
     """Return a duration as Compose writes it."""
     duration_ns = get_integer(source, name)
     return None if duration_ns is None else f"{duration_ns}ns"

@@ -17,23 +17,25 @@ from dray.templates.swarm import NO_STACK
 
 __all__ = ["with_task_names"]
 
-_LIST: Final = re.compile(r"(?:/v[0-9.]+)?/containers/json")
-_NAME: Final = re.compile(r"(?P<start>\^?/?)(?P<name>(?:[A-Za-z0-9_.-]|\\\.){1,255})")
-_SEPARATOR: Final = re.compile(r"\\\.|[_.]")
-_AFTER_SERVICE: Final = "-[0-9]+-[a-z2-7]{10}-[0-9]+$"
+_CONTAINER_LIST_PATH: Final = re.compile(r"(?:/v[0-9.]+)?/containers/json")
+_SIMPLE_NAME_FILTER: Final = re.compile(r"(?P<start>\^?/?)(?P<name>(?:[A-Za-z0-9_.-]|\\\.){1,255})")
+_NAME_SEPARATOR: Final = re.compile(r"\\\.|[_.]")
+_TASK_NAME_SUFFIX_PATTERN: Final = "-[0-9]+-[a-z2-7]{10}-[0-9]+$"
 
 
 def with_task_names(uri: str) -> str:
     """Add dray's name patterns to a container list request; return other URIs unchanged."""
     path, _, text = uri.partition("?")
-    if not _LIST.fullmatch(path):
+    if not _CONTAINER_LIST_PATH.fullmatch(path):
         return uri
     query = dict(parse_qsl(text, keep_blank_values=True))
     try:
         filters = parse_filters(query.get("filters", ""))
     except InvalidRequest:
         return uri  # the engine reports the error
-    added = {pattern for name in filters.get("name", ()) if (pattern := _translate_pattern(name))}
+    added = {
+        pattern for name in filters.get("name", ()) if (pattern := _translate_name_filter(name))
+    }
     if not added:
         return uri
     extended = {**filters, "name": filters["name"] | added}
@@ -43,15 +45,15 @@ def with_task_names(uri: str) -> str:
     return f"{path}?{urlencode(query)}"
 
 
-def _translate_pattern(name_filter: str) -> str:
+def _translate_name_filter(name_filter: str) -> str:
     """Translate a filter for Swarm's names into one for dray's; empty if none is needed."""
-    matched = _NAME.fullmatch(name_filter)
+    matched = _SIMPLE_NAME_FILTER.fullmatch(name_filter)
     if matched is None:
         return ""
     name, end = matched["name"].lower(), ""
     if name.endswith("\\.") and not re.search(r"\.[0-9]+\\\.$", name):  # the whole service's name
-        name, end = name.removesuffix("\\."), _AFTER_SERVICE
-    pattern = _SEPARATOR.sub("[-_]", name) + end
+        name, end = name.removesuffix("\\."), _TASK_NAME_SUFFIX_PATTERN
+    pattern = _NAME_SEPARATOR.sub("[-_]", name) + end
     if matched["start"]:
         return f"^/?dray-({NO_STACK}-)?{pattern}"
     return "" if pattern == name_filter else f"^/?dray-.*{pattern}"

@@ -15,7 +15,7 @@ __all__ = ["Entry", "Filters", "find", "parse_filters", "select"]
 Filters: TypeAlias = Mapping[str, frozenset[str]]
 """The values of each filter; an object matches one if it matches any of its values."""
 
-_ECHO_LENGTH_MAX: Final = 100
+_QUOTED_INPUT_LENGTH_MAX: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class Entry:
     traits: Mapping[str, str | Mapping[str, str]] = field(default_factory=dict)
 
 
-_Matcher: TypeAlias = Callable[[Entry, str, frozenset[str]], bool]
+_FilterMatcher: TypeAlias = Callable[[Entry, str, frozenset[str]], bool]
 
 
 def _match_prefix(entry: Entry, key: str, values: frozenset[str]) -> bool:
@@ -68,14 +68,14 @@ def _match_substring(entry: Entry, key: str, values: frozenset[str]) -> bool:
     return any(value in anchored for value in values)
 
 
-_COMMON_FILTERS: Final[Mapping[str, _Matcher]] = {
+_COMMON_FILTERS: Final[Mapping[str, _FilterMatcher]] = {
     "id": _match_prefix,
     "name": _match_prefix,
     "label": _match_labels,
 }
 
 # What each kind of object can be filtered by; other filters are refused, as Docker does.
-_FILTERS: Final[Mapping[str, Mapping[str, _Matcher]]] = {
+_FILTERS_BY_KIND: Final[Mapping[str, Mapping[str, _FilterMatcher]]] = {
     "node": {
         **_COMMON_FILTERS,
         "node.label": _match_labels,
@@ -118,12 +118,12 @@ def parse_filters(text: str) -> Filters:
         decoded = parse_json(text)
     except ValueError:
         decoded = None
-    if not isinstance(decoded, dict) or not all(map(_is_values, decoded.values())):
-        raise InvalidRequest(f"invalid filter {text[:_ECHO_LENGTH_MAX]!r}")
+    if not isinstance(decoded, dict) or not all(map(_is_string_collection, decoded.values())):
+        raise InvalidRequest(f"invalid filter {text[:_QUOTED_INPUT_LENGTH_MAX]!r}")
     return {key: frozenset(values) for key, values in decoded.items() if values}
 
 
-def _is_values(values: Any) -> bool:
+def _is_string_collection(values: Any) -> bool:
     return isinstance(values, list | dict) and all(isinstance(value, str) for value in values)
 
 
@@ -138,11 +138,11 @@ def select(kind: str, entries: Iterable[Entry], filters: Filters) -> list[Entry]
     Raises:
         InvalidRequest: There is no such filter for them.
     """
-    known = _FILTERS[kind]
+    known = _FILTERS_BY_KIND[kind]
     for key in filters:
         if key not in known:
             raise InvalidRequest(
-                f"invalid filter '{key[:_ECHO_LENGTH_MAX]}'",
+                f"invalid filter '{key[:_QUOTED_INPUT_LENGTH_MAX]}'",
                 hint=f"one of {', '.join(sorted(known))}",
             )
     normalized = {
@@ -174,4 +174,4 @@ def find(kind: str, entries: Sequence[Entry], term: str) -> Entry:
             raise InvalidRequest(f"{kind} {term} is ambiguous: {len(matches)} match")
         if matches:
             return matches[0]
-    raise NotFound(f"{kind} {term[:_ECHO_LENGTH_MAX]} not found")
+    raise NotFound(f"{kind} {term[:_QUOTED_INPUT_LENGTH_MAX]} not found")

@@ -8,7 +8,7 @@ from dray.errors import DrayError, ErrorCode
 
 __all__ = ["status_of"]
 
-_STATUSES: Final = {
+_HTTP_STATUS_BY_ERROR_CODE: Final = {
     ErrorCode.INVALID_ARGUMENT: 400,
     ErrorCode.OUT_OF_RANGE: 400,
     ErrorCode.RESOURCE_EXHAUSTED: 400,
@@ -26,4 +26,4 @@ _STATUSES: Final = {
 
 def status_of(error: DrayError) -> int:
     """Return the HTTP status that carries a failure."""
-    return _STATUSES.get(error.code, 500)
+    return _HTTP_STATUS_BY_ERROR_CODE.get(error.code, 500)

@@ -29,7 +29,7 @@ STACK_LABEL: Final = "com.docker.stack.namespace"
 IMAGE_LABEL: Final = "com.docker.stack.image"
 """What `docker stack deploy` compares the file's image with."""
 
-_Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
+_ResourceT = TypeVar("_ResourceT", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
 
 
 def stack_labels(project: str, labels: StringMap) -> dict[str, str]:
@@ -60,10 +60,10 @@ class ProjectNames:
         """Index the resources of a project."""
         return cls(
             spec.name,
-            _by_key(spec.networks),
-            _by_key(spec.volumes),
-            _by_key(spec.configs),
-            _by_key(spec.secrets),
+            _index_by_key(spec.networks),
+            _index_by_key(spec.volumes),
+            _index_by_key(spec.configs),
+            _index_by_key(spec.secrets),
         )
 
     def network(self, key: str) -> str:
@@ -98,5 +98,5 @@ def known_names(projects: Iterable[ProjectSpec]) -> dict[str, dict[str, str]]:
     return by_section
 
 
-def _by_key(entries: Iterable[_Entry]) -> dict[str, _Entry]:
+def _index_by_key(entries: Iterable[_ResourceT]) -> dict[str, _ResourceT]:
     return {entry.key: entry for entry in entries}

@@ -20,7 +20,7 @@ __all__ = [
     "parse_json",
 ]
 
-_TYPE_NAMES: Final = {dict: "an object", list: "a list", str: "a text", int: "a whole number"}
+_TYPE_NAMES: Final = {dict: "an object", list: "a list", str: "a string", int: "an integer"}
 _T = TypeVar("_T")
 
 

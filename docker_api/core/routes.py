@@ -62,12 +62,12 @@ _ROUTES: Final[tuple[tuple[str, str, Call | str], ...]] = (
     ("GET", "/info", Call.INFO),
     ("GET", "/events", Call.EVENTS),
     ("GET", "/swarm", Call.SWARM),
-    ("POST", "/swarm/init", "`dray init` makes a cluster"),
-    ("POST", "/swarm/join", "`dray join` takes a machine into a cluster"),
-    ("POST", "/swarm/leave", "`dray leave` takes a machine out of its cluster"),
+    ("POST", "/swarm/init", "`dray init` creates a cluster"),
+    ("POST", "/swarm/join", "`dray join` adds a host to a cluster"),
+    ("POST", "/swarm/leave", "`dray leave` removes a node from its cluster"),
     ("POST", "/swarm/update", "see `dray init --help`, `dray token` and `dray authority`"),
-    ("GET", "/swarm/unlockkey", "clusters of dray are never locked"),
-    ("POST", "/swarm/unlock", "clusters of dray are never locked"),
+    ("GET", "/swarm/unlockkey", "dray clusters are never locked"),
+    ("POST", "/swarm/unlock", "dray clusters are never locked"),
     ("GET", "/nodes", Call.NODES),
     ("GET", "/nodes/{}", Call.NODE),
     ("POST", "/nodes/{}/update", Call.NODE_UPDATE),
@@ -98,8 +98,8 @@ _ROUTES: Final[tuple[tuple[str, str, Call | str], ...]] = (
     ("POST", "/configs/{}/update", Call.CONFIG_UPDATE),
     ("DELETE", "/configs/{}", Call.CONFIG_REMOVE),
 )
-_VERSION: Final = re.compile(r"/v([0-9]{1,3})\.([0-9]{1,3})(?=/)")
-_LATEST_VERSION: Final = (1, 999)  # without a version the newest one is meant
+_API_VERSION_PREFIX: Final = re.compile(r"/v([0-9]{1,3})\.([0-9]{1,3})(?=/)")
+_LATEST_API_VERSION: Final = (1, 999)  # without a version the newest one is meant
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +118,7 @@ class Route:
     call: Call | None = None
     instead: str = ""
     name: str = ""
-    version: tuple[int, int] = _LATEST_VERSION
+    version: tuple[int, int] = _LATEST_API_VERSION
     query: Mapping[str, str] = field(default_factory=dict)
     uri: str = ""
 
@@ -154,25 +154,28 @@ def route_request(method: str, uri: str) -> Route:
         uri: Path and query, with or without a version before them.
     """
     parts = urlsplit(uri)
-    path, version = parts.path, _LATEST_VERSION
-    if match := _VERSION.match(path):
+    path, version = parts.path, _LATEST_API_VERSION
+    if match := _API_VERSION_PREFIX.match(path):
         version = (int(match[1]), int(match[2]))
         path = path[match.end() :]
-    words = path.split("/")
+    segments = path.split("/")
     for route_method, pattern, handler in _ROUTES:
-        if route_method == method and (name := _match_path(pattern.split("/"), words)) is not None:
+        if (
+            route_method == method
+            and (name := _match_path(pattern.split("/"), segments)) is not None
+        ):
             query = dict(parse_qsl(parts.query, keep_blank_values=True))
             call, instead = (handler, "") if isinstance(handler, Call) else (None, handler)
             return Route(call, instead, unquote(name), version, query, uri)
     return Route(version=version, uri=uri)
 
 
-def _match_path(pattern: list[str], words: list[str]) -> str | None:
+def _match_path(pattern: list[str], segments: list[str]) -> str | None:
     """Match a path; return the object name in it, empty if it has none, None on mismatch."""
-    if len(pattern) != len(words):
+    if len(pattern) != len(segments):
         return None
     name = ""
-    for expected, word in zip(pattern, words, strict=True):
+    for expected, word in zip(pattern, segments, strict=True):
         if expected == "{}" and word:
             name = word
         elif expected != word:

@@ -27,9 +27,12 @@ from dray.model import (
 
 __all__ = ["ServiceRequest", "apply_service_changes", "new_service"]
 
-_PATH: Final = "/request.yaml"
-_PROBLEMS_MAX: Final = 5
-_UNKNOWN: Final = ("", "unknown")  # the platform of non-images, such as attestations
+_GENERATED_FILE_PATH: Final = "/request.yaml"
+_REPORTED_PROBLEMS_MAX: Final = 5
+_UNKNOWN_PLATFORM_VALUES: Final = (
+    "",
+    "unknown",
+)  # the platform of non-images, such as attestations
 _T = TypeVar("_T")
 
 
@@ -51,7 +54,7 @@ class ServiceRequest:
         return self.project.services[0]
 
 
-class _SingleFileSystem:
+class _OneFileFileSystem:
     """A file system with one file."""
 
     def __init__(self, text: str) -> None:
@@ -59,11 +62,11 @@ class _SingleFileSystem:
 
     def read(self, path: str, bytes_max: int) -> bytes | None:
         """Return the file's content."""
-        return self._content[: bytes_max + 1] if path == _PATH else None
+        return self._content[: bytes_max + 1] if path == _GENERATED_FILE_PATH else None
 
     def exists(self, path: str) -> bool:
         """Return whether it is that file."""
-        return path == _PATH
+        return path == _GENERATED_FILE_PATH
 
 
 def new_service(service: str, spec: Json, names: ProjectNames, known: KnownNames) -> ServiceRequest:
@@ -79,12 +82,14 @@ def new_service(service: str, spec: Json, names: ProjectNames, known: KnownNames
         DrayError: It is malformed, or asks for what there is not or cannot be done.
     """
     file = ComposeFileBuilder(names, known).file(service, spec)
-    request = LoadRequest((_PATH,), names.project, allow_ignored=True)
-    loaded = load(request, _SingleFileSystem(json.dumps(_escape_dollars(file), ensure_ascii=False)))
+    request = LoadRequest((_GENERATED_FILE_PATH,), names.project, allow_ignored=True)
+    loaded = load(
+        request, _OneFileFileSystem(json.dumps(_escape_dollars(file), ensure_ascii=False))
+    )
     if not isinstance(loaded, Loaded):
-        raise _problems_error(loaded.problems)
+        raise _make_invalid_request_error(loaded.problems)
     if loaded.refusals:
-        raise _problems_error(loaded.refusals)
+        raise _make_invalid_request_error(loaded.refusals)
     return ServiceRequest(
         _to_partial_project(loaded.project, spec, names),
         tuple(map(_format_problem, loaded.ignored)),
@@ -114,7 +119,7 @@ def _to_partial_project(project: ProjectSpec, spec: Json, names: ProjectNames) -
         has_no_networks and task.network_mode is NetworkMode.CLUSTER
     ):  # Compose attaches the default one
         service = dataclasses.replace(service, task=dataclasses.replace(task, networks=()))
-    if platforms := _platforms(get_object(template, "Placement")):
+    if platforms := _parse_platforms(get_object(template, "Placement")):
         placement = dataclasses.replace(service.placement, platforms=platforms)
         service = dataclasses.replace(service, placement=placement)
     if service.mode.kind is ServiceModeKind.REPLICATED_JOB:
@@ -144,7 +149,7 @@ def _to_partial_project(project: ProjectSpec, spec: Json, names: ProjectNames) -
     )
 
 
-def _platforms(placement: Json) -> tuple[str, ...]:
+def _parse_platforms(placement: Json) -> tuple[str, ...]:
     """Return the image's platforms, which `docker` looks up and Compose has no key for."""
     platforms = get_objects(placement, "Platforms")
     names = (
@@ -153,7 +158,7 @@ def _platforms(placement: Json) -> tuple[str, ...]:
     return tuple(
         f"{system}/{IMAGE_ARCHITECTURES.get(processor, processor)}"
         for system, processor in names
-        if system not in _UNKNOWN and processor not in _UNKNOWN
+        if system not in _UNKNOWN_PLATFORM_VALUES and processor not in _UNKNOWN_PLATFORM_VALUES
     )
 
 
@@ -192,7 +197,7 @@ def _merge_changes(current: _T, reported: Any, wanted: Any) -> _T:
     if kinds == {tuple}:
         versions: Any = (current, reported, wanted)
         now, before, after = versions
-        if groups := _group_by_reported(now, before):  # entries are added, removed and sorted
+        if groups := _group_by_reported_entry(now, before):  # entries are added, removed and sorted
             group_by_entry = dict(zip(before, groups, strict=True))
             is_as_long = len(after) == len(before)
             return tuple(  # type: ignore[return-value]
@@ -210,7 +215,9 @@ def _merge_changes(current: _T, reported: Any, wanted: Any) -> _T:
     return changed
 
 
-def _group_by_reported(now: tuple[Any, ...], before: tuple[Any, ...]) -> list[tuple[Any, ...]]:
+def _group_by_reported_entry(
+    now: tuple[Any, ...], before: tuple[Any, ...]
+) -> list[tuple[Any, ...]]:
     """Return the current entries behind each reported one; empty if that is ambiguous."""
     if len(now) == len(before):
         return [(entry,) for entry in now]
@@ -227,8 +234,8 @@ def _api_port_fields(port: PublishedPort) -> tuple[object, ...]:
     return port.target, port.published, port.protocol, port.mode, port.name
 
 
-def _problems_error(problems: tuple[Problem, ...]) -> InvalidRequest:
-    return InvalidRequest("; ".join(map(_format_problem, problems[:_PROBLEMS_MAX])))
+def _make_invalid_request_error(problems: tuple[Problem, ...]) -> InvalidRequest:
+    return InvalidRequest("; ".join(map(_format_problem, problems[:_REPORTED_PROBLEMS_MAX])))
 
 
 def _format_problem(problem: Problem) -> str:

@@ -34,7 +34,7 @@ _DEFAULT_UPDATE_CONFIG: Final = {
     "MaxFailureRatio": 0,
     "Order": "stop-first",
 }
-_DEFAULTS: Final[Mapping[str, Any]] = {
+_DEFAULTS_BY_PATH: Final[Mapping[str, Any]] = {
     "UpdateConfig": _DEFAULT_UPDATE_CONFIG,
     "RollbackConfig": _DEFAULT_UPDATE_CONFIG,
     "TaskTemplate.RestartPolicy.Window": 0,
@@ -47,7 +47,7 @@ _DEFAULTS: Final[Mapping[str, Any]] = {
     },
 }
 """Defaults that are returned only if the client sent them."""
-_NORMALIZERS: Final[Mapping[str, Callable[[str], str]]] = {
+_STRING_NORMALIZERS: Final[Mapping[str, Callable[[str], str]]] = {
     "Constraints": lambda constraint: "".join(constraint.split()).lower(),
     "Configs": lambda path: posixpath.join("/", path),
     "Secrets": lambda path: posixpath.join("/run/secrets", path),
@@ -63,11 +63,17 @@ def record_spelling(sent: Json, told: Json) -> str:
         told: dray's normalized form of it, with all defaults.
     """
     note = {
-        kind: sorted(set(_spelled_strings(sent, kind)).difference(_spelled_strings(told, kind)))
-        for kind in _NORMALIZERS
+        kind: sorted(
+            set(_iter_normalizable_strings(sent, kind)).difference(
+                _iter_normalizable_strings(told, kind)
+            )
+        )
+        for kind in _STRING_NORMALIZERS
     }
     note["defaults"] = [
-        path for path in _paths_at_default(told) if _get_path(sent, path) is not None
+        path
+        for path in _find_paths_with_default_value(told)
+        if _get_value_at_path(sent, path) is not None
     ]
     kept = {kind: values for kind, values in note.items() if values}
     return json.dumps(kept, ensure_ascii=False) if kept else ""
@@ -81,19 +87,19 @@ def restore_spelling(told: Json, label: str, *, with_defaults: bool) -> Json:
         label: The result of `record_spelling`.
         with_defaults: Keep the defaults that were not sent.
     """
-    note, restored = _parse_label(label), copy.deepcopy(told)
-    for path in () if with_defaults else _paths_at_default(told):
+    note, restored = _parse_format_label(label), copy.deepcopy(told)
+    for path in () if with_defaults else _find_paths_with_default_value(told):
         if path not in note.get("defaults", ()):
             parent, _, last = path.rpartition(".")
-            del (_get_path(restored, parent) if parent else restored)[last]
+            del (_get_value_at_path(restored, parent) if parent else restored)[last]
     sent = {
-        (kind, _NORMALIZERS[kind](spelling)): spelling
-        for kind in _NORMALIZERS
+        (kind, _STRING_NORMALIZERS[kind](spelling)): spelling
+        for kind in _STRING_NORMALIZERS
         for spelling in note.get(kind, ())
     }
 
     def spelled(kind: str, own: str) -> str:
-        return sent.get((kind, _NORMALIZERS[kind](own)), own)
+        return sent.get((kind, _STRING_NORMALIZERS[kind](own)), own)
 
     task = restored["TaskTemplate"]
     if constraints := task.get("Placement", {}).get("Constraints"):
@@ -104,7 +110,7 @@ def restore_spelling(told: Json, label: str, *, with_defaults: bool) -> Json:
     return restored
 
 
-def _spelled_strings(spec: Json, kind: str) -> Iterator[str]:
+def _iter_normalizable_strings(spec: Json, kind: str) -> Iterator[str]:
     task = get_object(spec, "TaskTemplate")
     if kind == "Constraints":
         yield from get_strings(get_object(task, "Placement"), kind)
@@ -113,18 +119,22 @@ def _spelled_strings(spec: Json, kind: str) -> Iterator[str]:
             yield get_string(get_object(reference, "File"), "Name")
 
 
-def _paths_at_default(spec: Json) -> list[str]:
-    return [path for path, default in _DEFAULTS.items() if _get_path(spec, path) == default]
+def _find_paths_with_default_value(spec: Json) -> list[str]:
+    return [
+        path
+        for path, default in _DEFAULTS_BY_PATH.items()
+        if _get_value_at_path(spec, path) == default
+    ]
 
 
-def _get_path(spec: Json, path: str) -> Any:
+def _get_value_at_path(spec: Json, path: str) -> Any:
     value: Any = spec
     for name in path.split("."):
         value = value.get(name) if isinstance(value, dict) else None
     return value
 
 
-def _parse_label(label: str) -> dict[str, list[str]]:
+def _parse_format_label(label: str) -> dict[str, list[str]]:
     """Parse the spelling label, ignoring anything malformed in it."""
     try:
         note = parse_json(label)

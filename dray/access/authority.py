@@ -70,7 +70,7 @@ PublicKey = ec.EllipticCurvePublicKey
 CERTIFICATE_VALIDITY_S: Final = 90 * 86_400.0
 CA_VALIDITY_S: Final = 10 * 365 * 86_400.0
 REQUEST_BYTES_MAX: Final = 4_096
-_DIGEST_DIGITS: Final = 16
+_CA_ID_HEX_DIGITS: Final = 16
 
 
 def new_key() -> PrivateKey:
@@ -100,7 +100,7 @@ def certificate_request(key: PrivateKey) -> bytes:
 
 def authority_name(key: PublicKey) -> x509.Name:
     """Return the subject name of the CA with this key."""
-    digest = hashlib.sha256(compressed_point(key)).hexdigest()[:_DIGEST_DIGITS]
+    digest = hashlib.sha256(compressed_point(key)).hexdigest()[:_CA_ID_HEX_DIGITS]
     return x509.Name(
         [
             x509.NameAttribute(NameOID.ORGANIZATION_NAME, AUTHORITY_ORGANIZATION),
@@ -116,8 +116,8 @@ def trust_anchor(key: PublicKey, now_unix_s: float) -> bytes:
     its signature.
     """
     name = authority_name(key)
-    builder = _new_builder(name, name, key, now_unix_s, CA_VALIDITY_S)
-    return _pem(_add_ca_extensions(builder, key).sign(new_key(), hashes.SHA256()))
+    builder = _new_certificate_builder(name, name, key, now_unix_s, CA_VALIDITY_S)
+    return _certificate_to_pem(_add_ca_extensions(builder, key).sign(new_key(), hashes.SHA256()))
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +132,7 @@ class Authority:
         """Create a CA that is valid for ten years; generate a key unless one is given."""
         key = key or new_key()
         name = authority_name(key.public_key())
-        builder = _new_builder(name, name, key.public_key(), now_unix_s, CA_VALIDITY_S)
+        builder = _new_certificate_builder(name, name, key.public_key(), now_unix_s, CA_VALIDITY_S)
         certificate = _add_ca_extensions(builder, key.public_key()).sign(key, hashes.SHA256())
         return cls(certificate, key)
 
@@ -147,25 +147,25 @@ class Authority:
             parsed = x509.load_pem_x509_certificate(certificate)
             private = serialization.load_pem_private_key(key, None)
         except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-            raise InvalidRequest("the authority cannot be read") from error
+            raise InvalidRequest("the CA certificate or key cannot be read") from error
         if not isinstance(private, PrivateKey) or private.public_key() != parsed.public_key():
-            raise InvalidRequest("the authority's key does not belong to its certificate")
+            raise InvalidRequest("the CA key does not match its certificate")
         return cls(parsed, private)
 
     @property
     def pem(self) -> bytes:
         """The CA certificate as PEM."""
-        return _pem(self.certificate)
+        return _certificate_to_pem(self.certificate)
 
     def extended(self, now_unix_s: float) -> Authority:
         """Return this CA with a validity that also covers the ten years from now.
 
         It never shrinks, so a wrong clock does no harm.
         """
-        life, key, name = validity_of(self.pem), self.key.public_key(), self.certificate.subject
-        made_unix_s = min(life.made_unix_s, now_unix_s)
-        ends_unix_s = max(life.ends_unix_s, now_unix_s + CA_VALIDITY_S)
-        builder = _new_builder(name, name, key, made_unix_s, ends_unix_s - made_unix_s)
+        validity, key, name = validity_of(self.pem), self.key.public_key(), self.certificate.subject
+        made_unix_s = min(validity.made_unix_s, now_unix_s)
+        ends_unix_s = max(validity.ends_unix_s, now_unix_s + CA_VALIDITY_S)
+        builder = _new_certificate_builder(name, name, key, made_unix_s, ends_unix_s - made_unix_s)
         return Authority(_add_ca_extensions(builder, key).sign(self.key, hashes.SHA256()), self.key)
 
     def endorse(self, newer: PublicKey, now_unix_s: float) -> bytes:
@@ -174,9 +174,13 @@ class Authority:
         A server sends the result in its certificate chain.
         """
         subject, issuer = authority_name(newer), self.certificate.subject
-        builder = _new_builder(subject, issuer, newer, now_unix_s, CA_VALIDITY_S)
-        builder = builder.add_extension(_issuer_key(self.key.public_key()), critical=False)
-        return _pem(_add_ca_extensions(builder, newer).sign(self.key, hashes.SHA256()))
+        builder = _new_certificate_builder(subject, issuer, newer, now_unix_s, CA_VALIDITY_S)
+        builder = builder.add_extension(
+            _make_authority_key_identifier(self.key.public_key()), critical=False
+        )
+        return _certificate_to_pem(
+            _add_ca_extensions(builder, newer).sign(self.key, hashes.SHA256())
+        )
 
     def sign(
         self,
@@ -222,13 +226,13 @@ class Authority:
             names += [_subject_alt_name(host) for host in (SERVER_NAME, *hosts)]
             usages.append(ExtendedKeyUsageOID.SERVER_AUTH)
         builder = (
-            _new_builder(name, self.certificate.subject, key, now_unix_s, valid_s)
+            _new_certificate_builder(name, self.certificate.subject, key, now_unix_s, valid_s)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(x509.SubjectAlternativeName(names), critical=False)
             .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
-            .add_extension(_issuer_key(self.key.public_key()), critical=False)
+            .add_extension(_make_authority_key_identifier(self.key.public_key()), critical=False)
         )
-        return _pem(builder.sign(self.key, hashes.SHA256()))
+        return _certificate_to_pem(builder.sign(self.key, hashes.SHA256()))
 
     def certify_host(
         self,
@@ -241,13 +245,13 @@ class Authority:
         """Issue a web server certificate (PEM), which carries no cluster identity."""
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host[:64])])
         builder = (
-            _new_builder(name, self.certificate.subject, key, now_unix_s, valid_s)
+            _new_certificate_builder(name, self.certificate.subject, key, now_unix_s, valid_s)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(x509.SubjectAlternativeName([_subject_alt_name(host)]), critical=False)
             .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
-            .add_extension(_issuer_key(self.key.public_key()), critical=False)
+            .add_extension(_make_authority_key_identifier(self.key.public_key()), critical=False)
         )
-        return _pem(builder.sign(self.key, hashes.SHA256()))
+        return _certificate_to_pem(builder.sign(self.key, hashes.SHA256()))
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,10 +289,10 @@ def verify_issuer(certificate: bytes, authorities: Sequence[bytes]) -> VerifiedC
             parsed.verify_directly_issued_by(x509.load_pem_x509_certificate(pem))
         except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
             continue
-        made_s = parsed.not_valid_before_utc.timestamp() + BACKDATED_S
+        issued_s = parsed.not_valid_before_utc.timestamp() + BACKDATED_S
         ends_s = parsed.not_valid_after_utc.timestamp()
         name = common_name(parsed.subject)
-        return VerifiedCertificate(position, _parse_identity(parsed), name, made_s, ends_s)
+        return VerifiedCertificate(position, _parse_identity(parsed), name, issued_s, ends_s)
     return None
 
 
@@ -305,7 +309,7 @@ def is_issued_for(certificate: bytes, key: PrivateKey, authorities: bytes) -> bo
         trusted = x509.load_pem_x509_certificates(authorities)
     except ValueError:
         return False
-    ca_pems = [_pem(ca) for ca in trusted]
+    ca_pems = [_certificate_to_pem(ca) for ca in trusted]
     is_ours = parsed.public_key() == key.public_key()
     return is_ours and verify_issuer(certificate, ca_pems) is not None
 
@@ -334,7 +338,7 @@ def _parse_csr_key(request: bytes) -> PublicKey:
     return key
 
 
-def _new_builder(
+def _new_certificate_builder(
     subject: x509.Name, issuer: x509.Name, key: PublicKey, now_unix_s: float, valid_s: float
 ) -> x509.CertificateBuilder:
     now = datetime.datetime.fromtimestamp(now_unix_s, datetime.UTC)
@@ -373,9 +377,9 @@ def _subject_alt_name(host: str) -> x509.GeneralName:
     return x509.IPAddress(ipaddress.ip_address(host)) if is_ip(host) else x509.DNSName(host)
 
 
-def _issuer_key(key: PublicKey) -> x509.AuthorityKeyIdentifier:
+def _make_authority_key_identifier(key: PublicKey) -> x509.AuthorityKeyIdentifier:
     return x509.AuthorityKeyIdentifier.from_issuer_public_key(key)
 
 
-def _pem(certificate: x509.Certificate) -> bytes:
+def _certificate_to_pem(certificate: x509.Certificate) -> bytes:
     return certificate.public_bytes(serialization.Encoding.PEM)

@@ -33,7 +33,7 @@ from dray.utils.atomic_files import write_file
 
 __all__ = ["CaBundle", "EtcdStartRecord", "cross_signed_chain", "endorsements", "trusted_ids"]
 
-_ENDORSEMENTS_MAX: Final = 8  # CA rotations that a server may have missed
+_CROSS_SIGNED_CHAIN_LENGTH_MAX: Final = 8  # CA rotations that a server may have missed
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class CaBundle:
             InvalidRequest: It is malformed, or the key does not match.
         """
         authority = Authority.from_pem(certificates, key)
-        return cls(authority, _pem(_parse_bundle(certificates)[1:]))
+        return cls(authority, _certificates_to_pem(_parse_bundle(certificates)[1:]))
 
     @property
     def pem(self) -> bytes:
@@ -73,7 +73,7 @@ class CaBundle:
     def endorsements(self) -> bytes:
         """The cross-signed certificates (PEM) that a server sends in its chain."""
         certificates = _parse_bundle(self.others) if self.others else []
-        return _pem([cert for cert in certificates if not _is_root(cert)])
+        return _certificates_to_pem([cert for cert in certificates if not _is_self_signed(cert)])
 
 
 def endorsements(authorities: Sequence[Authority], now_unix_s: float) -> bytes:
@@ -103,16 +103,19 @@ def cross_signed_chain(authority: Authority, certificates: bytes) -> bytes:
         InvalidRequest: They cannot be read.
     """
     by_subject = {
-        cert.subject: cert for cert in reversed(_parse_bundle(certificates)) if not _is_root(cert)
+        cert.subject: cert
+        for cert in reversed(_parse_bundle(certificates))
+        if not _is_self_signed(cert)
     }
     chain: list[x509.Certificate] = []
     wanted = authority.certificate.subject
     while (
-        len(chain) < _ENDORSEMENTS_MAX and (certificate := by_subject.pop(wanted, None)) is not None
+        len(chain) < _CROSS_SIGNED_CHAIN_LENGTH_MAX
+        and (certificate := by_subject.pop(wanted, None)) is not None
     ):
         chain.append(certificate)
         wanted = certificate.issuer
-    return _pem(chain)
+    return _certificates_to_pem(chain)
 
 
 def trusted_ids(certificates: bytes) -> tuple[str, ...]:
@@ -121,7 +124,9 @@ def trusted_ids(certificates: bytes) -> tuple[str, ...]:
     Raises:
         InvalidRequest: There is none.
     """
-    roots = _pem([cert for cert in _parse_bundle(certificates) if _is_root(cert)])
+    roots = _certificates_to_pem(
+        [cert for cert in _parse_bundle(certificates) if _is_self_signed(cert)]
+    )
     return authority_ids(roots)
 
 
@@ -163,14 +168,14 @@ def _parse_bundle(certificates: bytes) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(certificates)
     except ValueError as error:
-        raise InvalidRequest("the authorities cannot be read") from error
+        raise InvalidRequest("the CA certificates cannot be read") from error
 
 
-def _is_root(certificate: x509.Certificate) -> bool:
+def _is_self_signed(certificate: x509.Certificate) -> bool:
     return certificate.subject == certificate.issuer
 
 
-def _pem(certificates: Sequence[x509.Certificate]) -> bytes:
+def _certificates_to_pem(certificates: Sequence[x509.Certificate]) -> bytes:
     return b"".join(
         certificate.public_bytes(serialization.Encoding.PEM) for certificate in certificates
     )

@@ -104,7 +104,7 @@ def authority_ids(certificates: bytes) -> tuple[str, ...]:
         parsed = x509.load_pem_x509_certificates(certificates)
         return tuple(common_name(cert.subject) for cert in parsed)
     except ValueError as error:
-        raise InvalidRequest("the authorities cannot be read") from error
+        raise InvalidRequest("the CA certificates cannot be read") from error
 
 
 @functools.lru_cache(_CACHE_SIZE)

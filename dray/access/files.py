@@ -20,10 +20,10 @@ def write_certificate(files: TlsFiles, tls: Tls) -> None:
         DrayError: A file cannot be written; the old pair stays.
     """
     write_file(files.ca, tls.ca)
-    if not _is_one_file(files):
+    if not _are_cert_and_key_one_file(files):
         _merge_into_key_file(files)
     write_file(files.key, tls.cert + tls.key)
-    if not _is_one_file(files):  # there was no pair to merge
+    if not _are_cert_and_key_one_file(files):  # there was no pair to merge
         link_file(files.cert, files.key)
 
 
@@ -37,7 +37,7 @@ def _merge_into_key_file(files: TlsFiles) -> None:
     link_file(files.cert, files.key)
 
 
-def _is_one_file(files: TlsFiles) -> bool:
+def _are_cert_and_key_one_file(files: TlsFiles) -> bool:
     try:
         return files.cert.samefile(files.key)
     except OSError:

@@ -19,7 +19,7 @@ SERVER_NAME: Final = "scheduler.dray.internal"
 AUTHORITY_ORGANIZATION: Final = "dray cluster authority"
 """Organization in the subject of every CA that a dray cluster generates."""
 
-_SCHEME: Final = "dray://"
+_URI_SCHEME: Final = "dray://"
 
 
 class IdentityKind(enum.Enum):
@@ -44,14 +44,14 @@ class Identity:
 
     def uri(self) -> str:
         """Return the URI that certificates carry."""
-        return f"{_SCHEME}{self.kind.value}/{quote(self.name, safe='')}"
+        return f"{_URI_SCHEME}{self.kind.value}/{quote(self.name, safe='')}"
 
     @classmethod
     def parse(cls, uri: str) -> Identity | None:
         """Parse an identity URI; return None if this version does not recognize it."""
-        kind, _, name = uri.removeprefix(_SCHEME).partition("/")
+        kind, _, name = uri.removeprefix(_URI_SCHEME).partition("/")
         known = {member.value: member for member in IdentityKind}
-        if not uri.startswith(_SCHEME) or kind not in known or not name:
+        if not uri.startswith(_URI_SCHEME) or kind not in known or not name:
             return None
         return cls(known[kind], unquote(name))
 

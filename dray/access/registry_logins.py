@@ -23,15 +23,15 @@ __all__ = ["credentials_of"]
 CONFIG_BYTES_MAX: Final = 1_048_576
 AUTH_CONFIG_VARIABLE: Final = "DOCKER_AUTH_CONFIG"
 
-_HUB_KEYS: Final = ("https://index.docker.io/v1/", "index.docker.io", "docker.io")
-_TOKENS: Final = ("identitytoken", "registrytoken")
+_DOCKER_HUB_CONFIG_KEYS: Final = ("https://index.docker.io/v1/", "index.docker.io", "docker.io")
+_TOKEN_FIELDS: Final = ("identitytoken", "registrytoken")
 
-_Entry: TypeAlias = dict[str, str]
-_Warn: TypeAlias = Callable[[str], None]
+_AuthEntry: TypeAlias = dict[str, str]
+_WarnCallback: TypeAlias = Callable[[str], None]
 
 
 def credentials_of(
-    registries: Iterable[str], environment: Mapping[str, str], warn: _Warn = lambda _: None
+    registries: Iterable[str], environment: Mapping[str, str], warn: _WarnCallback = lambda _: None
 ) -> dict[str, bytes]:
     """Return the credentials that `docker login` stored on this host for some registries.
 
@@ -51,19 +51,22 @@ def credentials_of(
     )
     path = Path(directory) / "config.json"
     config = _read_config(path)
-    first = _from_variable(environment.get(AUTH_CONFIG_VARIABLE, ""), warn)
+    variable_entries = _parse_auth_config_variable(environment.get(AUTH_CONFIG_VARIABLE, ""), warn)
     credentials = {}
     for registry in sorted(set(registries)):
-        entry = _find_entry(first, registry) or _from_config(registry, config, path, warn)
+        entry = _find_entry(variable_entries, registry) or _get_entry_from_config(
+            registry, config, path, warn
+        )
         if entry:
             credentials[registry] = json.dumps(entry, sort_keys=True).encode()
     return credentials
 
 
-# ---- where entries are ---------------------------------------------------------------------------
+# ---- sources of entries
+# ----------------------------------------------------------------------------
 
 
-def _from_variable(text: str, warn: _Warn) -> Mapping[str, _Entry]:
+def _parse_auth_config_variable(text: str, warn: _WarnCallback) -> Mapping[str, _AuthEntry]:
     """Return the entries of DOCKER_AUTH_CONFIG; like Docker, go on without it if it is malformed.
 
     A message shows nothing of its content.
@@ -74,7 +77,7 @@ def _from_variable(text: str, warn: _Warn) -> Mapping[str, _Entry]:
         auths = _get_object(json.loads(text), "auths")
         return {str(key): _normalize_entry(entry) for key, entry in auths.items()}
     except (ValueError, TypeError) as error:
-        reason = "no JSON" if isinstance(error, json.JSONDecodeError) else str(error)
+        reason = "it is not JSON" if isinstance(error, json.JSONDecodeError) else str(error)
         warn(f"warning: {AUTH_CONFIG_VARIABLE} is not used: {reason}")
         return {}
 
@@ -93,15 +96,17 @@ def _read_config(path: Path) -> Mapping[str, Any]:
     return config
 
 
-def _from_config(registry: str, config: Mapping[str, Any], path: Path, warn: _Warn) -> _Entry:
-    keys = _HUB_KEYS if registry == DOCKER_HUB else (registry, f"https://{registry}")
+def _get_entry_from_config(
+    registry: str, config: Mapping[str, Any], path: Path, warn: _WarnCallback
+) -> _AuthEntry:
+    keys = _DOCKER_HUB_CONFIG_KEYS if registry == DOCKER_HUB else (registry, f"https://{registry}")
     try:
         helpers = _get_object(config, "credHelpers")
         named = next((key for key in keys if key in helpers), None)
-        # An empty name is how one registry is kept out of the helper of all.
+        # An empty name exempts one registry from the default helper.
         helper = config.get("credsStore") if named is None else helpers[named]
         if helper:
-            return _from_helper(str(helper), keys[0], warn)
+            return _get_entry_from_helper(str(helper), keys[0], warn)
         return _normalize_entry(_find_entry(_get_object(config, "auths"), registry))
     except (ValueError, TypeError) as error:
         raise FailedPrecondition(
@@ -130,10 +135,11 @@ def _find_entry(auths: Mapping[str, Any], registry: str) -> Any:
     return resolve_authconfig({"auths": entries}, registry) or {}
 
 
-# ---- what an entry says --------------------------------------------------------------------------
+# ---- the contents of an entry
+# ----------------------------------------------------------------------
 
 
-def _normalize_entry(entry: Any) -> _Entry:
+def _normalize_entry(entry: Any) -> _AuthEntry:
     """Normalize an entry to the credential fields that nodes of every release understand.
 
     `az acr login` writes an identity token beside a name without a password.
@@ -146,7 +152,7 @@ def _normalize_entry(entry: Any) -> _Entry:
     name, password = str(entry.get("username") or ""), str(entry.get("password") or "")
     if entry.get("auth"):
         name, password = _decode_auth(str(entry["auth"]))
-    fields = {key: str(entry[key]) for key in _TOKENS if entry.get(key)}
+    fields = {key: str(entry[key]) for key in _TOKEN_FIELDS if entry.get(key)}
     if name:
         fields["auth"] = _encode_auth(name, password)
     return fields
@@ -160,7 +166,7 @@ def _decode_auth(auth: str) -> tuple[str, str]:
     except ValueError:  # its message could show a part of the password
         name = password = ""
     if not name:
-        raise ValueError("`auth` is not the base 64 of a name, a colon and a password")
+        raise ValueError("`auth` is not a base64-encoded `name:password`")
     return name, password.strip("\0")
 
 
@@ -168,7 +174,7 @@ def _encode_auth(name: str, password: str) -> str:
     return base64.b64encode(f"{name}:{password}".encode()).decode()
 
 
-def _from_helper(helper: str, server: str, warn: _Warn) -> _Entry:
+def _get_entry_from_helper(helper: str, server: str, warn: _WarnCallback) -> _AuthEntry:
     from docker.auth import TOKEN_USERNAME
 
     from dray.access.credential_helper import CredentialHelper

@@ -21,7 +21,7 @@ from dray.tls import Tls
 
 __all__ = ["ProbeResult", "probe_scheduler"]
 
-_TIMEOUT_S: Final = 5.0  # for connecting, and for each response
+_PROBE_TIMEOUT_S: Final = 5.0  # for connecting, and for each response
 _VALIDITY_ERROR_CODES: Final = frozenset({9, 10})  # OpenSSL: certificate not yet valid, expired
 # What every HTTP/2 connection begins with: the preface and empty settings.
 _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
@@ -62,14 +62,14 @@ def probe_scheduler(address: HostPort, tls: Tls) -> ProbeResult:
             connection = context.wrap_socket(plain, server_hostname=tls.server_name)
         except ssl.SSLCertVerificationError as error:
             if error.verify_code in _VALIDITY_ERROR_CODES:
-                raise _clock_error(address) from error
-            if AUTHORITY_ORGANIZATION.encode() in _fetch_certificate(address):
+                raise _make_wrong_clock_error(address) from error
+            if AUTHORITY_ORGANIZATION.encode() in _fetch_server_certificate(address):
                 return ProbeResult.OTHERS
-            raise _not_scheduler_error(address) from error
+            raise _make_not_scheduler_error(address) from error
         except OSError as error:
             if getattr(error, "reason", "") == "WRONG_VERSION_NUMBER":
-                raise _no_tls_error(address) from error
-            raise _not_scheduler_error(address) from error
+                raise _make_no_tls_error(address) from error
+            raise _make_not_scheduler_error(address) from error
         with connection:
             return _send_preface(connection)
 
@@ -87,22 +87,22 @@ def _send_preface(connection: ssl.SSLSocket) -> ProbeResult:
 
 def _connect(address: HostPort) -> socket.socket:
     try:
-        return socket.create_connection((address.host, address.port), _TIMEOUT_S)
+        return socket.create_connection((address.host, address.port), _PROBE_TIMEOUT_S)
     except OSError as error:
         if isinstance(error, ConnectionRefusedError):
             reason = "refuses connections: no scheduler runs there"
         elif isinstance(error, TimeoutError):
-            reason = "does not answer"
+            reason = "does not respond"
         else:
             reason = f"cannot be reached: {error.strerror or error}"
         raise Unavailable(
             f"{address} {reason}",
             retryable=False,
-            hint="is it a manager's address, and does a firewall let its port through?",
+            hint="check that it is a manager's address, and that no firewall blocks its port",
         ) from error
 
 
-def _fetch_certificate(address: HostPort) -> bytes:
+def _fetch_server_certificate(address: HostPort) -> bytes:
     """Return the server's certificate (DER) without verifying it; empty if it presents none."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -114,24 +114,24 @@ def _fetch_certificate(address: HostPort) -> bytes:
         return b""
 
 
-def _not_scheduler_error(address: HostPort) -> DrayError:
+def _make_not_scheduler_error(address: HostPort) -> DrayError:
     return FailedPrecondition(
-        f"{address} is not a scheduler of a cluster that people log in to",
+        f"{address} is not a scheduler with a certificate from a dray cluster's CA",
         hint="check the address and the port; schedulers listen on 7400 by default",
     )
 
 
-def _no_tls_error(address: HostPort) -> DrayError:
+def _make_no_tls_error(address: HostPort) -> DrayError:
     return FailedPrecondition(
-        f"{address} answers without TLS, so nobody can log in or join there",
+        f"{address} responds without TLS, so users cannot log in and hosts cannot join there",
         hint=f"if the cluster has no certificates: DRAY_HOST={address} DRAY_INSECURE=1 dray status",
     )
 
 
-def _clock_error(address: HostPort) -> DrayError:
+def _make_wrong_clock_error(address: HostPort) -> DrayError:
     now = datetime.datetime.fromtimestamp(SystemClock().unix_s(), datetime.UTC)
     return FailedPrecondition(
         f"the certificate of {address} is not valid at {now:%Y-%m-%d %H:%M} UTC, the "
-        "time on this machine",
+        "time on this host",
         hint="set the clock: `timedatectl set-ntp true`",
     )

@@ -32,11 +32,11 @@ from dray.tls import Tls
 
 __all__ = ["Token", "token_id_of"]
 
-_PREFIX: Final = "DRAY-1-"
-_POINT_BYTES: Final = 33
+_TEXT_PREFIX: Final = "DRAY-1-"
+_PUBLIC_KEY_BYTES: Final = 33
 _SECRET_BYTES: Final = 16
-_CHECK_BYTES: Final = 4
-_ID_DIGITS: Final = 16
+_CHECKSUM_BYTES: Final = 4
+_TOKEN_ID_HEX_DIGITS: Final = 16
 _CLOCK_SKEW_MAX_S: Final = 30 * 86_400.0  # clock skew that is tolerated when joining
 # Order of P-256: private keys are below it.
 _CURVE_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
@@ -67,28 +67,30 @@ class Token:
             InvalidRequest: It is malformed or incomplete.
         """
         given = "".join(text.split()).upper()
-        if not given.startswith(_PREFIX):
+        if not given.startswith(_TEXT_PREFIX):
             raise InvalidRequest("this is not a token", hint="a token begins with DRAY-1-")
-        encoded = given.removeprefix(_PREFIX)
+        encoded = given.removeprefix(_TEXT_PREFIX)
         try:
             raw = base64.b32decode(encoded + "=" * (-len(encoded) % 8))
         except binascii.Error as error:
-            raise _corrupt_token_error() from error
-        body, check = raw[:-_CHECK_BYTES], raw[-_CHECK_BYTES:]
-        if len(body) != _POINT_BYTES + _SECRET_BYTES or _checksum(body) != check:
-            raise _corrupt_token_error()
+            raise _make_corrupt_token_error() from error
+        body, check = raw[:-_CHECKSUM_BYTES], raw[-_CHECKSUM_BYTES:]
+        if len(body) != _PUBLIC_KEY_BYTES + _SECRET_BYTES or _checksum(body) != check:
+            raise _make_corrupt_token_error()
         try:
-            key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), body[:_POINT_BYTES])
+            key = ec.EllipticCurvePublicKey.from_encoded_point(
+                ec.SECP256R1(), body[:_PUBLIC_KEY_BYTES]
+            )
         except (ValueError, UnsupportedAlgorithm) as error:
-            raise _corrupt_token_error() from error
-        return cls(key, body[_POINT_BYTES:])
+            raise _make_corrupt_token_error() from error
+        return cls(key, body[_PUBLIC_KEY_BYTES:])
 
     @property
     def text(self) -> str:
         """The form that users copy."""
         body = compressed_point(self.authority) + self.secret
         encoded = base64.b32encode(body + _checksum(body)).decode().rstrip("=")
-        return _PREFIX + encoded
+        return _TEXT_PREFIX + encoded
 
     def derive_ca(self, now_unix_s: float) -> Authority:
         """Derive the per-token CA, whose certificate the cluster stores."""
@@ -109,14 +111,14 @@ class Token:
 
 def token_id_of(key: PublicKey) -> str:
     """Return the id of the token whose per-token CA has this key."""
-    return hashlib.sha256(compressed_point(key)).hexdigest()[:_ID_DIGITS]
+    return hashlib.sha256(compressed_point(key)).hexdigest()[:_TOKEN_ID_HEX_DIGITS]
 
 
 def _checksum(body: bytes) -> bytes:
-    return hashlib.sha256(b"dray token text" + body).digest()[:_CHECK_BYTES]
+    return hashlib.sha256(b"dray token text" + body).digest()[:_CHECKSUM_BYTES]
 
 
-def _corrupt_token_error() -> InvalidRequest:
+def _make_corrupt_token_error() -> InvalidRequest:
     return InvalidRequest(
         "the token is incomplete or was changed",
         hint="copy it again, completely: it is one long word",

@@ -25,7 +25,7 @@ __all__ = ["ENDED_PROFILE", "StackFiles", "entry_name", "stack_files"]
 ENDED_PROFILE: Final = "ended"
 """The profile of services that completed in the Swarm, so that `dray up` skips them."""
 
-_ENCRYPTED: Final = "encrypted"
+_ENCRYPTED_OPTION: Final = "encrypted"
 _CONFIGS_DIRECTORY: Final = "configs"
 _INVALID_KEY_CHARACTERS: Final = re.compile(
     r"-*[^A-Za-z0-9._-]+\.?"
@@ -69,14 +69,16 @@ def stack_files(
     Raises:
         DrayError: A service cannot be expressed in Compose; the message names it.
     """
-    form = ComposeFileBuilder(_project_names(stack, listing), _known_names(listing))
+    builder = ComposeFileBuilder(
+        _build_project_names(stack, listing), _index_resource_names(listing)
+    )
     services: dict[str, Json] = {}
     data_by_service: dict[str, Data] = {}
     for name, service in stack.services.items():
         data_by_service[name] = find_service_data(service, listing)
-        spec = _migrated_spec(service, listing, machines, strangers)
+        spec = _build_migrated_spec(service, listing, machines, strangers)
         try:
-            definition = form.file(name, spec)["services"][name]
+            definition = builder.file(name, spec)["services"][name]
         except (InvalidRequest, NotFound) as error:
             raise InvalidRequest(f"service {stack.project}/{name}: {error.message}") from error
         if name in ended:
@@ -85,17 +87,20 @@ def stack_files(
             "networks" not in definition and "network_mode" not in definition
         ):  # it reaches no other service
             definition["networks"] = {f"{name}-alone": {}}
-            form.sections.setdefault("networks", {})[f"{name}-alone"] = {}
+            builder.sections.setdefault("networks", {})[f"{name}-alone"] = {}
         services[name] = definition
-    configs = _extract_configs(form.sections, listing)
-    _declare_networks(form.sections, stack, listing)
-    _declare_volumes(form.sections, stack, data_by_service)
-    file = {"name": stack.project, "services": services, **form.sections}
+    configs = _extract_configs(builder.sections, listing)
+    _declare_networks(builder.sections, stack, listing)
+    _declare_volumes(builder.sections, stack, data_by_service)
+    file = {"name": stack.project, "services": services, **builder.sections}
     return StackFiles(simplify_compose_file(file), configs)
 
 
-def _migrated_spec(
-    service: Json, listing: SwarmSnapshot, machines: Collection[SwarmNode], strangers: Iterable[str]
+def _build_migrated_spec(
+    service: Json,
+    listing: SwarmSnapshot,
+    machines: Collection[SwarmNode],
+    dray_only_nodes: Iterable[str],
 ) -> Json:
     """Return a service's spec, with its actual ports and constraints that keep it with its data."""
     spec = dict(get_object(service, "Spec"))
@@ -111,7 +116,7 @@ def _migrated_spec(
     translated = translate_constraints([*(placement.get("Constraints") or ()), *pins], machines)
     data = find_service_data(service, listing)
     if data.is_local and len(data.homes) > 1 and not is_global(service):
-        translated += [f"node.hostname != {node_name}" for node_name in strangers]
+        translated += [f"node.hostname != {node_name}" for node_name in dray_only_nodes]
     template["Placement"] = placement | {"Constraints": list(dict.fromkeys(translated))}
     spec["TaskTemplate"] = template
     return spec
@@ -120,7 +125,7 @@ def _migrated_spec(
 # --- what services refer to ---
 
 
-def _known_names(listing: SwarmSnapshot) -> KnownNames:
+def _index_resource_names(listing: SwarmSnapshot) -> KnownNames:
     by_section: dict[str, dict[str, str]] = {}
     sections = {
         "networks": listing.networks,
@@ -135,12 +140,12 @@ def _known_names(listing: SwarmSnapshot) -> KnownNames:
     return by_section
 
 
-def _project_names(stack: Stack, listing: SwarmSnapshot) -> ProjectNames:
+def _build_project_names(stack: Stack, listing: SwarmSnapshot) -> ProjectNames:
     """Return the resources that the stack's services may use, by their keys in the file."""
     mounts = (
         mount
         for service in stack.services.values()
-        for mount in get_objects(_container(service), "Mounts")
+        for mount in get_objects(_get_container_spec(service), "Mounts")
         if get_string(mount, "Type") == "volume" and get_string(mount, "Source")
     )
     own_networks = [network for network in listing.networks if stack_of(network) == stack.name]
@@ -148,28 +153,28 @@ def _project_names(stack: Stack, listing: SwarmSnapshot) -> ProjectNames:
         stack.project,
         {
             key: NetworkSpec(key, name)
-            for key, name in _assign_keys(stack, map(entry_name, own_networks))
+            for key, name in _assign_compose_keys(stack, map(entry_name, own_networks))
         },
         {
             key: VolumeSpec(key, name)
-            for key, name in _assign_keys(stack, (m["Source"] for m in mounts))
+            for key, name in _assign_compose_keys(stack, (m["Source"] for m in mounts))
         },
         {
             key: ConfigSpec(key, name)
-            for key, name in _assign_keys(stack, map(entry_name, listing.configs))
+            for key, name in _assign_compose_keys(stack, map(entry_name, listing.configs))
         },
         {
             key: SecretSpec(key, name)
-            for key, name in _assign_keys(stack, map(entry_name, listing.secrets))
+            for key, name in _assign_compose_keys(stack, map(entry_name, listing.secrets))
         },
     )
 
 
-def _container(service: Json) -> Json:
+def _get_container_spec(service: Json) -> Json:
     return get_object(get_object(get_object(service, "Spec"), "TaskTemplate"), "ContainerSpec")
 
 
-def _assign_keys(stack: Stack, names: Iterable[str]) -> Iterable[tuple[str, str]]:
+def _assign_compose_keys(stack: Stack, names: Iterable[str]) -> Iterable[tuple[str, str]]:
     """Yield a Compose key for each full name, dropping the stack prefix unless that collides."""
     all_names = set(names)
     taken: set[str] = set()
@@ -180,12 +185,14 @@ def _assign_keys(stack: Stack, names: Iterable[str]) -> Iterable[tuple[str, str]
         short = name.removeprefix(f"{stack.name}_") if stack.name else name
         key = short if short not in all_names else name
         if _INVALID_KEY_CHARACTERS.search(key):
-            key = _unused_key(_INVALID_KEY_CHARACTERS.sub("-", key).strip("-") or "data", taken)
+            key = _make_unique_key(
+                _INVALID_KEY_CHARACTERS.sub("-", key).strip("-") or "data", taken
+            )
         taken.add(key)
         yield key, name
 
 
-def _unused_key(key: str, taken: Collection[str]) -> str:
+def _make_unique_key(key: str, taken: Collection[str]) -> str:
     """Return a key that nothing else has."""
     return next(
         candidate
@@ -205,8 +212,8 @@ def _declare_networks(
         network = listed.get(name, {})
         definition: Json = {"internal": True} if network.get("Internal") else {}
         options = get_string_map(network, "Options")
-        if _ENCRYPTED in options:
-            definition["driver_opts"] = {_ENCRYPTED: options[_ENCRYPTED] or "true"}
+        if _ENCRYPTED_OPTION in options:
+            definition["driver_opts"] = {_ENCRYPTED_OPTION: options[_ENCRYPTED_OPTION] or "true"}
         if name and name != f"{stack.project}_{key}":
             definition["name"] = name
         is_own = bool(stack.name) and stack_of(network) == stack.name
@@ -215,17 +222,17 @@ def _declare_networks(
 
 
 def _declare_volumes(
-    sections: Mapping[str, dict[str, Json]], stack: Stack, homes: Mapping[str, Data]
+    sections: Mapping[str, dict[str, Json]], stack: Stack, data_by_service: Mapping[str, Data]
 ) -> None:
     """Mark volumes with node-local data as external, so that none is recreated empty."""
     global_volumes = {
         name
-        for service, data in homes.items()
+        for service, data in data_by_service.items()
         if is_global(stack.services[service])
         for name in data.volumes
     }
     local = {
-        name for data in homes.values() if data.homes for name in data.volumes
+        name for data in data_by_service.values() if data.homes for name in data.volumes
     } - global_volumes
     entries = sections.get("volumes", {})
     for key, entry in entries.items():

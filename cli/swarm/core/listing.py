@@ -32,7 +32,7 @@ class SwarmSnapshot:
         networks: The networks that services use, including predefined ones such as `host`.
         configs: The configs, with their data.
         secrets: The secrets; the API never returns their data.
-        network_folders: The mount points of network file systems on this host.
+        network_mount_points: The mount points of network file systems on this host.
         held: For each service stopped for the migration, by id, the nodes that had its data.
     """
 
@@ -53,7 +53,7 @@ class Stack:
     Attributes:
         name: What Swarm calls it; empty: its services belong to no stack.
         project: Its name in dray.
-        services: What the API tells of each service, by its name in the file.
+        services: The API object of each service, by its name in the file.
     """
 
     name: str
@@ -93,14 +93,16 @@ def group_into_stacks(services: Iterable[Json]) -> tuple[Stack, ...]:
     result = []
     for name in sorted(by_stack, key=lambda stack_name: (not stack_name, stack_name)):
         project = (
-            NO_STACK if not name else _unused_project_name(project_name_of(name) or "stack", taken)
+            NO_STACK
+            if not name
+            else _make_unique_project_name(project_name_of(name) or "stack", taken)
         )
         taken.add(project)
         result.append(Stack(name, project, dict(sorted(by_stack[name].items()))))
     return tuple(result)
 
 
-def _unused_project_name(name: str, taken: set[str]) -> str:
+def _make_unique_project_name(name: str, taken: set[str]) -> str:
     """Return a project's name that no other stack has: dray's are in lower case."""
     number, candidate = 2, name
     while candidate in taken:

@@ -21,13 +21,13 @@ __all__ = [
     "lost_nodes",
 ]
 
-_ACTIVE_STATES: Final = frozenset(
+_ACTIVE_TASK_STATES: Final = frozenset(
     {
         "new", "pending", "assigned", "accepted", "preparing", "ready", "starting", "running",
     }
 )  # fmt: skip
-_STARTED_STATES: Final = frozenset({"running", "complete", "shutdown", "failed"})
-_SHARED_TYPES: Final = frozenset({"nfs", "nfs4", "cifs"})
+_STARTED_TASK_STATES: Final = frozenset({"running", "complete", "shutdown", "failed"})
+_NETWORK_FILE_SYSTEM_TYPES: Final = frozenset({"nfs", "nfs4", "cifs"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,13 +62,13 @@ def active_tasks(service: Json, listing: SwarmSnapshot) -> list[Json]:
     """Return the tasks of a service that run or are about to."""
     return [
         task
-        for task in _tasks(service, listing)
+        for task in _list_service_tasks(service, listing)
         if get_string(task, "DesiredState") in ("running", "ready", "accepted", "complete")
-        and get_string(get_object(task, "Status"), "State") in _ACTIVE_STATES
+        and get_string(get_object(task, "Status"), "State") in _ACTIVE_TASK_STATES
     ]
 
 
-def _tasks(service: Json, listing: SwarmSnapshot) -> Iterable[Json]:
+def _list_service_tasks(service: Json, listing: SwarmSnapshot) -> Iterable[Json]:
     return (
         task for task in listing.tasks if get_string(task, "ServiceID") == get_string(service, "ID")
     )
@@ -84,7 +84,7 @@ def find_service_data(service: Json, listing: SwarmSnapshot) -> Data:
         source, kind = get_string(mount, "Source"), get_string(mount, "Type")
         if not source or kind not in ("volume", "bind") or _is_system_mount(kind, source):
             continue
-        is_shared = _is_shared(mount, source, kind, listing.network_mount_points)
+        is_shared = _is_on_shared_storage(mount, source, kind, listing.network_mount_points)
         shared |= is_shared
         is_written |= not mount.get("ReadOnly")
         if not is_shared:
@@ -93,7 +93,7 @@ def find_service_data(service: Json, listing: SwarmSnapshot) -> Data:
         filter(None, (get_string(t, "NodeID") for t in active_tasks(service, listing)))
     )
     before = listing.held.get(get_string(service, "ID"), ())
-    homes = tuple(sorted(running)) or before or _last_node(service, listing)
+    homes = tuple(sorted(running)) or before or _find_last_task_node(service, listing)
     is_local = bool(volumes or directories)
     fewest = min(running.values(), default=0) if is_local else running.total()
     is_sole = is_written and (is_local or shared) and fewest == 1
@@ -115,7 +115,7 @@ def data_constraints(service: Json, listing: SwarmSnapshot) -> list[str]:
     return [
         f"node.id != {node_id}"
         for node_id, node in nodes.items()
-        # A machine that has left and joined again is listed twice.
+        # A host that has left and joined again is listed twice.
         if node_id not in homes and not (is_down(node) and host_name(node) in names)
     ]
 
@@ -128,9 +128,9 @@ def lost_nodes(service: Json, listing: SwarmSnapshot) -> dict[str, str]:
     down = {get_string(node, "ID"): host_name(node) for node in listing.nodes if is_down(node)}
     return {
         get_string(task, "NodeID"): down[get_string(task, "NodeID")]
-        for task in _tasks(service, listing)
+        for task in _list_service_tasks(service, listing)
         if get_string(task, "NodeID") in down
-        and get_string(get_object(task, "Status"), "State") in _ACTIVE_STATES
+        and get_string(get_object(task, "Status"), "State") in _ACTIVE_TASK_STATES
     }
 
 
@@ -139,25 +139,28 @@ def _is_system_mount(kind: str, source: str) -> bool:
     return kind == "bind" and is_everywhere(source)
 
 
-def _is_shared(mount: Json, source: str, kind: str, network_folders: Iterable[str]) -> bool:
+def _is_on_shared_storage(
+    mount: Json, source: str, kind: str, network_mount_points: Iterable[str]
+) -> bool:
     """Return whether a mount is on shared storage, the same on every node."""
     if kind == "bind":
         return any(
-            f"{source}/".startswith(f"{directory.rstrip('/')}/") for directory in network_folders
+            f"{source}/".startswith(f"{directory.rstrip('/')}/")
+            for directory in network_mount_points
         )
     driver = get_object(get_object(mount, "VolumeOptions"), "DriverConfig")
     if get_string(driver, "Name") not in ("", "local"):
         return True
-    return get_string_map(driver, "Options").get("type", "") in _SHARED_TYPES
+    return get_string_map(driver, "Options").get("type", "") in _NETWORK_FILE_SYSTEM_TYPES
 
 
-def _last_node(service: Json, listing: SwarmSnapshot) -> tuple[str, ...]:
+def _find_last_task_node(service: Json, listing: SwarmSnapshot) -> tuple[str, ...]:
     """Return the node of the newest task that has run; of a service scaled to 0 none is known."""
     ran = [
         task
-        for task in _tasks(service, listing)
+        for task in _list_service_tasks(service, listing)
         if get_string(task, "NodeID")
-        and get_string(get_object(task, "Status"), "State") in _STARTED_STATES
+        and get_string(get_object(task, "Status"), "State") in _STARTED_TASK_STATES
     ]
     newest = max(
         ran, key=lambda task: get_string(get_object(task, "Status"), "Timestamp"), default=None

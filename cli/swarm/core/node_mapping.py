@@ -15,7 +15,7 @@ from dray.views import Node
 
 __all__ = ["SwarmNode", "match_nodes", "translate_constraints"]
 
-_OPERATORS: Final = ("==", "!=")
+_CONSTRAINT_OPERATORS: Final = ("==", "!=")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ def match_nodes(nodes: Iterable[Json], known: Iterable[Node]) -> tuple[SwarmNode
     by_name = {node.record.name: node for node in known}
     by_address = {node.info.advertise_address: node for node in by_name.values() if node.info}
     matched = [_match_node(node, by_name, by_address) for node in nodes]
-    return tuple(sorted(matched, key=lambda machine: machine.name))
+    return tuple(sorted(matched, key=lambda swarm_node: swarm_node.name))
 
 
 def _match_node(
@@ -73,9 +73,9 @@ def _match_node(
     labels = {} if has_left else get_string_map(spec, "Labels")
     availability = get_string(spec, "Availability").upper()
     wanted = Availability.__members__.get(availability, Availability.ACTIVE)
-    is_free = dray_node is None or (
+    is_unused_in_dray = dray_node is None or (
         dray_node.record.availability is Availability.ACTIVE
-        and not dray_node.tasks  # else dray is at home
+        and not dray_node.tasks  # otherwise dray's own availability stays
     )
     before = dict(dray_node.record.labels) if dray_node else {}
     return SwarmNode(
@@ -86,7 +86,9 @@ def _match_node(
         dray_node is not None,
         dray_node is not None and dray_node.record.is_manager,
         {key: value for key, value in sorted(labels.items()) if key not in before},
-        wanted if is_free and not has_left and wanted is not Availability.ACTIVE else None,
+        wanted
+        if is_unused_in_dray and not has_left and wanted is not Availability.ACTIVE
+        else None,
     )
 
 
@@ -98,10 +100,12 @@ def translate_constraints(told: Iterable[str], known: Iterable[SwarmNode]) -> li
 
 
 def _translate_constraint(constraint: str, by_term: Mapping[str, SwarmNode]) -> str:
-    sign = next((sign for sign in _OPERATORS if sign in constraint), "")
+    operator = next((operator for operator in _CONSTRAINT_OPERATORS if operator in constraint), "")
     key, _, value = (
-        (piece.strip() for piece in constraint.partition(sign)) if sign else (constraint, "", "")
+        (piece.strip() for piece in constraint.partition(operator))
+        if operator
+        else (constraint, "", "")
     )
     if key.lower() not in ("node.id", "node.hostname") or value.lower() not in by_term:
         return constraint
-    return f"node.hostname {sign} {by_term[value.lower()].name}"
+    return f"node.hostname {operator} {by_term[value.lower()].name}"

@@ -101,12 +101,12 @@ class Plan:
     def plain(self) -> object:
         """Return the plan as JSON values."""
         return {
-            "machines": [_host_to_json(machine) for machine in self.machines],
+            "machines": [_node_to_json(machine) for machine in self.machines],
             "steps": [[_stack_to_json(stack) for stack in step] for step in self.steps],
         }
 
 
-def _host_to_json(machine: SwarmNode) -> Json:
+def _node_to_json(machine: SwarmNode) -> Json:
     availability = machine.availability
     return {
         "name": machine.name,
@@ -193,7 +193,7 @@ def _plan_service(
     return ServiceMigration(
         name,
         get_string(service, "ID"),
-        _replica_count(service),
+        _format_replicas(service),
         move,
         reason,
         tuple(sorted(names[node_id] for node_id in data.homes if node_id in names))
@@ -210,7 +210,7 @@ def _is_on_host_network(service: Json) -> bool:
     return any(get_string(network, "Target") == "host" for network in networks)
 
 
-def _replica_count(service: Json) -> str:
+def _format_replicas(service: Json) -> str:
     if is_global(service):
         return "global"
     mode = get_object(get_object(service, "Spec"), "Mode")
@@ -221,7 +221,7 @@ def _replica_count(service: Json) -> str:
     return str(1 if replicas is None else replicas)
 
 
-def _notes(service: Json, listing: SwarmSnapshot) -> Iterable[str]:
+def _find_behaviour_differences(service: Json, listing: SwarmSnapshot) -> Iterable[str]:
     """Yield the ways in which a service will behave differently than in the Swarm."""
     container = get_object(get_object(get_object(service, "Spec"), "TaskTemplate"), "ContainerSpec")
     has_host_port = any(
@@ -230,28 +230,28 @@ def _notes(service: Json, listing: SwarmSnapshot) -> Iterable[str]:
     )
     if has_host_port and not get_object(container, "Healthcheck"):
         yield (
-            "once dray's container runs, its port leads there: add a health check, so that "
-            "this happens when it is ready"
+            "its port switches to dray's container as soon as that runs: add a health check, so "
+            "that it switches only when the container is ready"
         )
     data = find_service_data(service, listing)
     if data.folders and len(data.homes) > 1 and not is_global(service):
-        yield f"all replicas run on one machine, because they mount {', '.join(data.folders)}"
+        yield f"all replicas run on one node, because they mount {', '.join(data.folders)}"
 
 
-def _problems(
+def _find_migration_blockers(
     service: Json, listing: SwarmSnapshot, *, has_ended: bool, is_placed: bool
 ) -> Iterable[str]:
     """Yield the problems that block a service's migration."""
     data = find_service_data(service, listing)
     for node_id, name in lost_nodes(service, listing).items():
         yield (
-            f"the Swarm believes that its task on {name} is running, but that machine is "
+            f"the Swarm lists its task on {name} as running, but that node is "
             f"down: start it, or `docker node rm --force {node_id}`"
         )
     if data.is_local and not (data.homes or is_placed or has_ended or is_global(service)):
         yield (
-            "it is not running, and the Swarm does not know which machine has its data "
-            f"({', '.join((*data.volumes, *data.folders))}): name that machine in the file, with "
+            "it is not running, and the Swarm does not know which node has its data "
+            f"({', '.join((*data.volumes, *data.folders))}): name that node in the file, with "
             "a constraint such as `node.hostname == n1`"
         )
     per_slot = [name for name in data.volumes if value_scope(name) is ValueScope.SLOT]
@@ -304,7 +304,7 @@ def plan_migration(
         stack.name: _plan_stack(stack, listing, names, written[stack.project]) for stack in stacks
     }
     steps = _group_by_shared_networks(
-        {stack.name: _shared_networks(stack, listing) for stack in stacks}
+        {stack.name: _get_overlay_network_ids(stack, listing) for stack in stacks}
     )
     return Plan(machines, tuple(tuple(moves[name] for name in step) for step in steps))
 
@@ -317,8 +317,8 @@ def _plan_stack(
     for name, service in stack.services.items():
         has_ended = name in ended
         services.append(_plan_service(name, service, listing, names, has_ended=has_ended))
-        notes += [f"{name}: {note}" for note in _notes(service, listing)]
-        blockers = _problems(
+        notes += [f"{name}: {note}" for note in _find_behaviour_differences(service, listing)]
+        blockers = _find_migration_blockers(
             service, listing, has_ended=has_ended, is_placed=name in written.placed
         )
         problems += [f"{name}: {problem}" for problem in blockers]
@@ -344,7 +344,7 @@ def _plan_stack(
     )
 
 
-def _shared_networks(stack: Stack, listing: SwarmSnapshot) -> frozenset[str]:
+def _get_overlay_network_ids(stack: Stack, listing: SwarmSnapshot) -> frozenset[str]:
     """Return the ids of the overlay networks that a stack's services are attached to."""
     overlay_ids = {
         get_string(network, "Id")

@@ -51,8 +51,8 @@ def simplify_compose_file(file: Json) -> Json:
 def _simplify_service(service: Json) -> Json:
     result: Json = {}
     for key, value in service.items():
-        value = _humanize(key, value)
-        short = _SHORTENERS.get(key)
+        value = _format_readable_units(key, value)
+        short = _SHORT_SYNTAX_CONVERTERS.get(key)
         result[key] = [short(item) for item in value] if short else value
     if result.get("stop_grace_period") == "10s":
         del result["stop_grace_period"]
@@ -66,12 +66,14 @@ def _simplify_service(service: Json) -> Json:
     return result
 
 
-def _humanize(key: str, value: Any) -> Any:
+def _format_readable_units(key: str, value: Any) -> Any:
     """Rewrite durations, sizes and CPU counts in readable units."""
     if isinstance(value, dict) and key not in _FREEFORM_KEYS:
-        return {name: _humanize(name, item) for name, item in value.items()}
+        return {name: _format_readable_units(name, item) for name, item in value.items()}
     if isinstance(value, list):
-        return [_humanize("", item) if isinstance(item, dict) else item for item in value]
+        return [
+            _format_readable_units("", item) if isinstance(item, dict) else item for item in value
+        ]
     if key in _DURATION_KEYS and isinstance(value, str):
         return format_duration(parse_duration(value))
     if key == "memory":
@@ -85,15 +87,15 @@ _FREEFORM_KEYS: Final = frozenset({"environment", "labels", "sysctls", "driver_o
 """Maps with user-defined keys, which are left untouched."""
 
 
-def _drop_defaults(values: Mapping[str, Any], usual: Mapping[str, Any]) -> Json:
+def _drop_defaults(values: Mapping[str, Any], defaults: Mapping[str, Any]) -> Json:
     """Return the values that differ from the defaults."""
     changed: Json = {}
     for key, value in values.items():
-        if isinstance(value, dict) and isinstance(usual.get(key), dict):
-            value = _drop_defaults(value, usual[key])
+        if isinstance(value, dict) and isinstance(defaults.get(key), dict):
+            value = _drop_defaults(value, defaults[key])
             if not value:
                 continue
-        if key not in usual or value != usual[key]:
+        if key not in defaults or value != defaults[key]:
             changed[key] = value
     return changed
 
@@ -125,11 +127,11 @@ def _shorten_mount(mount: Json) -> Any:
     return f"{mount['source']}:{mount['target']}{':ro' if mount.get('read_only') else ''}"
 
 
-def _file_shortener(usual: Callable[[str], str]) -> Callable[[Json], Any]:
+def _make_file_mount_shortener(default_target: Callable[[str], str]) -> Callable[[Json], Any]:
     def short(reference: Json) -> Any:
         """Return a config or secret by its name alone, unless it has another place or mode."""
         fields = dict(reference)
-        if fields.get("target") == usual(fields["source"]):
+        if fields.get("target") == default_target(fields["source"]):
             del fields["target"]
         mode = fields.pop("mode", _DEFAULT_FILE_MODE)
         if mode != _DEFAULT_FILE_MODE:
@@ -139,9 +141,9 @@ def _file_shortener(usual: Callable[[str], str]) -> Callable[[Json], Any]:
     return short
 
 
-_SHORTENERS: Final[Mapping[str, Callable[[Json], Any]]] = {
+_SHORT_SYNTAX_CONVERTERS: Final[Mapping[str, Callable[[Json], Any]]] = {
     "ports": _shorten_port,
     "volumes": _shorten_mount,
-    "configs": _file_shortener(lambda name: f"/{name}"),
-    "secrets": _file_shortener(lambda name: name),
+    "configs": _make_file_mount_shortener(lambda name: f"/{name}"),
+    "secrets": _make_file_mount_shortener(lambda name: name),
 }

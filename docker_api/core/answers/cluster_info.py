@@ -24,7 +24,7 @@ __all__ = [
 API_VERSION: Final = "1.52"
 """The newest API version that is advertised when no engine is there to report its own."""
 
-_JOIN_HINT: Final = "none: run `dray token` on a machine of the cluster, for `dray join`"
+_HOW_TO_JOIN_TEXT: Final = "none: run `dray token` on a node of the cluster, for `dray join`"
 
 VERSION_WITHOUT_ENGINE: Final[Json] = {
     "Platform": {"Name": "dray"},
@@ -70,7 +70,7 @@ def swarm_info(
         "RemoteManagers": [{"NodeID": node_id, "Addr": addresses[node_id]} for node_id in managers],
         "Nodes": len(nodes),
         "Managers": len(managers),
-        "Cluster": _cluster_json(cluster),
+        "Cluster": _cluster_to_json(cluster),
     }
 
 
@@ -88,10 +88,12 @@ def unreachable_info(error: str) -> Json:
 
 def swarm_inspect(cluster: ClusterRecord) -> Json:
     """Return the cluster as `/swarm` has it."""
-    return _cluster_json(cluster) | {"JoinTokens": {"Worker": _JOIN_HINT, "Manager": _JOIN_HINT}}
+    return _cluster_to_json(cluster) | {
+        "JoinTokens": {"Worker": _HOW_TO_JOIN_TEXT, "Manager": _HOW_TO_JOIN_TEXT}
+    }
 
 
-def _cluster_json(cluster: ClusterRecord) -> Json:
+def _cluster_to_json(cluster: ClusterRecord) -> Json:
     return {
         "ID": cluster.cluster_id,
         "Version": {"Index": cluster.generation},

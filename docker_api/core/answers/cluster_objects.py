@@ -35,7 +35,7 @@ __all__ = [
     "swarm_network",
 ]
 
-_STATES: Final = {
+_SWARM_STATE_BY_CONDITION: Final = {
     NodeCondition.READY: "ready",
     NodeCondition.ISOLATED: "disconnected",
     NodeCondition.UNREACHABLE: "disconnected",
@@ -53,7 +53,9 @@ PREDEFINED_NETWORKS: Final[Mapping[str, Json]] = {
 }
 """The networks that exist on every node, which services name like cluster networks."""
 
-_ENGINE_ARCHITECTURES: Final = {image: engine for engine, image in IMAGE_ARCHITECTURES.items()}
+_ENGINE_ARCHITECTURE_BY_IMAGE_NAME: Final = {
+    image: engine for engine, image in IMAGE_ARCHITECTURES.items()
+}
 _NANOS_PER_MILLICPU: Final = 1_000_000
 _SecretOrConfig: TypeAlias = ConfigSpec | SecretSpec
 
@@ -98,10 +100,10 @@ def nodes(found: Iterable[Node], managers: Mapping[NodeId, bool]) -> list[Entry]
         found: The nodes.
         managers: Those that run a scheduler, and whether it leads.
     """
-    return [_node_entry(node, managers.get(node.record.node_id)) for node in found]
+    return [_build_node_entry(node, managers.get(node.record.node_id)) for node in found]
 
 
-def _node_entry(node: Node, is_leader: bool | None) -> Entry:
+def _build_node_entry(node: Node, is_leader: bool | None) -> Entry:
     record, info = node.record, node.info
     role = "worker" if is_leader is None else "manager"
     address = info.advertise_address if info else ""
@@ -113,9 +115,9 @@ def _node_entry(node: Node, is_leader: bool | None) -> Entry:
         "CreatedAt": timestamp(record.created_unix_s),
         "UpdatedAt": timestamp(node.condition_since_unix_s or record.created_unix_s),
         "Spec": {"Labels": labels, "Role": role, "Availability": record.availability.name.lower()},
-        "Description": _description(node),
+        "Description": _build_node_description(node),
         "Status": {
-            "State": _STATES[node.condition],
+            "State": _SWARM_STATE_BY_CONDITION[node.condition],
             "Message": "; ".join(filter(None, (node.condition_reason, *faults))),
             "Addr": address,
         },
@@ -131,16 +133,16 @@ def _node_entry(node: Node, is_leader: bool | None) -> Entry:
     return Entry(record.node_id, record.name, json, traits)
 
 
-def _description(node: Node) -> Json:
+def _build_node_description(node: Node) -> Json:
     info = node.info
     description: Json = {"Hostname": node.record.name}
     if info is not None:
         architecture = info.platform.architecture
         description["Platform"] = {
-            "Architecture": _ENGINE_ARCHITECTURES.get(architecture, architecture),
+            "Architecture": _ENGINE_ARCHITECTURE_BY_IMAGE_NAME.get(architecture, architecture),
             "OS": info.platform.os,
         }
-        description["Resources"] = _resources(info.capacity)
+        description["Resources"] = _capacity_to_json(info.capacity)
         description["Engine"] = {
             "EngineVersion": info.engine_version,
             "Labels": dict(info.engine_labels),
@@ -149,7 +151,7 @@ def _description(node: Node) -> Json:
     return description
 
 
-def _resources(capacity: NodeCapacity) -> Json:
+def _capacity_to_json(capacity: NodeCapacity) -> Json:
     return {
         "NanoCPUs": capacity.cpu_millis * _NANOS_PER_MILLICPU,
         "MemoryBytes": capacity.memory_bytes,
@@ -237,7 +239,7 @@ def swarm_network(name: str, cluster: ClusterRecord) -> Json:
 def secrets(projects: Iterable[StoredProject]) -> list[Entry]:
     """Return the secrets that projects have made, without their contents."""
     return [
-        _secret_or_config_entry("secret", secret, stored)
+        _build_secret_or_config_entry("secret", secret, stored)
         for stored in _active_projects(projects)
         for secret in stored.spec.secrets
         if not secret.external
@@ -247,7 +249,7 @@ def secrets(projects: Iterable[StoredProject]) -> list[Entry]:
 def configs(projects: Iterable[StoredProject]) -> list[Entry]:
     """Return the configs that projects define, without their contents."""
     return [
-        _secret_or_config_entry("config", config, stored)
+        _build_secret_or_config_entry("config", config, stored)
         for stored in _active_projects(projects)
         for config in stored.spec.configs
         if not config.external
@@ -264,7 +266,9 @@ def locate_config(projects: Iterable[StoredProject], name: str) -> tuple[str, st
     )
 
 
-def _secret_or_config_entry(kind: str, entry: _SecretOrConfig, stored: StoredProject) -> Entry:
+def _build_secret_or_config_entry(
+    kind: str, entry: _SecretOrConfig, stored: StoredProject
+) -> Entry:
     labels = stack_labels(stored.spec.name, entry.labels)
     spec: Json = {"Name": entry.name, "Labels": labels}
     if entry.template_driver:

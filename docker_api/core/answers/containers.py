@@ -21,7 +21,7 @@ from dray.model import (
 __all__ = ["CONTAINER_FIELDS", "api_capabilities", "capability", "config_target", "secret_target"]
 
 _SECRETS_DIRECTORY: Final = "/run/secrets/"
-_RECURSIVE: Final = {
+_BIND_OPTION_BY_RECURSIVE_MODE: Final = {
     "disabled": "NonRecursive",
     "writable": "ReadOnlyNonRecursive",
     "readonly": "ReadOnlyForceRecursive",
@@ -29,18 +29,18 @@ _RECURSIVE: Final = {
 _FieldGetter: TypeAlias = Callable[[ContainerSpec, ProjectNames], Any]
 
 
-def _environment(container: ContainerSpec, _: ProjectNames) -> list[str]:
+def _environment_to_json(container: ContainerSpec, _: ProjectNames) -> list[str]:
     return [
         variable.name if variable.value is None else f"{variable.name}={variable.value}"
         for variable in container.environment
     ]
 
 
-def _mounts(container: ContainerSpec, names: ProjectNames) -> list[Json]:
-    return [_mount(mount, names) for mount in container.mounts]
+def _mounts_to_json(container: ContainerSpec, names: ProjectNames) -> list[Json]:
+    return [_mount_to_json(mount, names) for mount in container.mounts]
 
 
-def _mount(mount: Mount, names: ProjectNames) -> Json:
+def _mount_to_json(mount: Mount, names: ProjectNames) -> Json:
     fields: Json = {"Type": mount.kind.name.lower(), "Target": mount.target}
     if mount.source:
         is_volume = mount.kind in (MountKind.VOLUME, MountKind.CLUSTER)
@@ -50,27 +50,27 @@ def _mount(mount: Mount, names: ProjectNames) -> Json:
     if mount.consistency:
         fields["Consistency"] = mount.consistency
     options = {
-        "BindOptions": _bind_options(mount),
-        "VolumeOptions": _volume_options(mount, names),
-        "TmpfsOptions": _tmpfs_options(mount),
+        "BindOptions": _bind_options_to_json(mount),
+        "VolumeOptions": _volume_options_to_json(mount, names),
+        "TmpfsOptions": _tmpfs_options_to_json(mount),
         "ImageOptions": _drop_empty({"Subpath": mount.image_subpath}),
     }
     return fields | _drop_empty(options)
 
 
-def _bind_options(mount: Mount) -> Json:
+def _bind_options_to_json(mount: Mount) -> Json:
     if mount.kind is not MountKind.BIND or mount.bind is None:
         return {}
     options: Json = {
         "Propagation": mount.bind.propagation,
         "CreateMountpoint": mount.bind.create_host_path,
     }
-    if name := _RECURSIVE.get(mount.bind.recursive):
+    if name := _BIND_OPTION_BY_RECURSIVE_MODE.get(mount.bind.recursive):
         options[name] = True
     return _drop_empty(options)
 
 
-def _volume_options(mount: Mount, names: ProjectNames) -> Json:
+def _volume_options_to_json(mount: Mount, names: ProjectNames) -> Json:
     if mount.kind is not MountKind.VOLUME:
         return {}
     volume = names.volumes.get(mount.source)
@@ -85,7 +85,7 @@ def _volume_options(mount: Mount, names: ProjectNames) -> Json:
     return _drop_empty(fields)
 
 
-def _tmpfs_options(mount: Mount) -> Json:
+def _tmpfs_options_to_json(mount: Mount) -> Json:
     if mount.tmpfs is None:
         return {}
     options = [option.split("=", 1) for option in mount.tmpfs.options]
@@ -94,13 +94,13 @@ def _tmpfs_options(mount: Mount) -> Json:
     )
 
 
-def _healthcheck(container: ContainerSpec, _: ProjectNames) -> Json | None:
+def _healthcheck_to_json(container: ContainerSpec, _: ProjectNames) -> Json | None:
     check = container.healthcheck
     if check is None:
         return None
     return _drop_empty(
         {
-            "Test": _healthcheck_test(check),
+            "Test": _healthcheck_test_to_json(check),
             "Interval": nanos(check.interval_s or 0),
             "Timeout": nanos(check.timeout_s or 0),
             "StartPeriod": nanos(check.start_period_s or 0),
@@ -110,7 +110,7 @@ def _healthcheck(container: ContainerSpec, _: ProjectNames) -> Json | None:
     )
 
 
-def _healthcheck_test(check: Healthcheck) -> list[str]:
+def _healthcheck_test_to_json(check: Healthcheck) -> list[str]:
     match check.kind:
         case HealthcheckKind.INHERIT:
             return []
@@ -122,7 +122,7 @@ def _healthcheck_test(check: Healthcheck) -> list[str]:
             return ["CMD-SHELL", *check.command]
 
 
-def _dns(container: ContainerSpec, _: ProjectNames) -> Json:
+def _dns_config_to_json(container: ContainerSpec, _: ProjectNames) -> Json:
     return _drop_empty(
         {
             "Nameservers": list(container.dns),
@@ -132,7 +132,7 @@ def _dns(container: ContainerSpec, _: ProjectNames) -> Json:
     )
 
 
-def _file(mount: FileMount, name: str) -> Json:
+def _file_mount_to_json(mount: FileMount, name: str) -> Json:
     return {
         "Name": name,
         "UID": mount.uid or "0",
@@ -153,10 +153,10 @@ def config_target(path: str, *names: str) -> str:
     return relative if relative in names else path
 
 
-def _secrets(container: ContainerSpec, names: ProjectNames) -> list[Json]:
+def _secrets_to_json(container: ContainerSpec, names: ProjectNames) -> list[Json]:
     return [
         {
-            "File": _file(secret, secret_target(secret.target)),
+            "File": _file_mount_to_json(secret, secret_target(secret.target)),
             "SecretID": object_id("secret", names.secret(secret.source)),
             "SecretName": names.secret(secret.source),
         }
@@ -164,10 +164,10 @@ def _secrets(container: ContainerSpec, names: ProjectNames) -> list[Json]:
     ]
 
 
-def _configs(container: ContainerSpec, names: ProjectNames) -> list[Json]:
+def _configs_to_json(container: ContainerSpec, names: ProjectNames) -> list[Json]:
     return [
         {
-            "File": _file(
+            "File": _file_mount_to_json(
                 config, config_target(config.target, config.source, names.config(config.source))
             ),
             "ConfigID": object_id("config", names.config(config.source)),
@@ -177,11 +177,11 @@ def _configs(container: ContainerSpec, names: ProjectNames) -> list[Json]:
     ]
 
 
-def _privileges(container: ContainerSpec, _: ProjectNames) -> Json:
-    options = _security_options(container.security)
+def _privileges_to_json(container: ContainerSpec, _: ProjectNames) -> Json:
+    options = _parse_security_options(container.security)
     privileges: Json = {
         "CredentialSpec": None,
-        "SELinuxContext": _selinux(options.get("label", [])),
+        "SELinuxContext": _selinux_context_to_json(options.get("label", [])),
         "NoNewPrivileges": any(
             value in ("", "true") for value in options.get("no-new-privileges", [])
         ),
@@ -193,7 +193,7 @@ def _privileges(container: ContainerSpec, _: ProjectNames) -> Json:
     return privileges
 
 
-def _security_options(security: Security) -> dict[str, list[str]]:
+def _parse_security_options(security: Security) -> dict[str, list[str]]:
     """Return the values of each option; older ones are written with a colon."""
     options: dict[str, list[str]] = {}
     for option in security.security_opt:
@@ -203,7 +203,7 @@ def _security_options(security: Security) -> dict[str, list[str]]:
     return options
 
 
-def _selinux(labels: list[str]) -> Json | None:
+def _selinux_context_to_json(labels: list[str]) -> Json | None:
     if not labels:
         return None
     context: Json = {"Disable": "disable" in labels}
@@ -230,23 +230,23 @@ CONTAINER_FIELDS: Final[Mapping[str, _FieldGetter]] = {
     "Command": lambda spec, _: list(spec.entrypoint or ()),
     "Args": lambda spec, _: list(spec.command or ()),
     "Hostname": lambda spec, _: spec.hostname,
-    "Env": _environment,
+    "Env": _environment_to_json,
     "Dir": lambda spec, _: spec.working_dir,
     "User": lambda spec, _: spec.user,
     "Groups": lambda spec, _: list(spec.group_add),
-    "Privileges": _privileges,
+    "Privileges": _privileges_to_json,
     "Init": lambda spec, _: spec.init,
     "StopSignal": lambda spec, _: spec.stop_signal,
     "TTY": lambda spec, _: spec.tty,
     "OpenStdin": lambda spec, _: spec.stdin_open,
     "ReadOnly": lambda spec, _: spec.security.read_only,
-    "Mounts": _mounts,
+    "Mounts": _mounts_to_json,
     "StopGracePeriod": lambda spec, _: nanos(spec.stop_grace_s),
-    "Healthcheck": _healthcheck,
+    "Healthcheck": _healthcheck_to_json,
     "Hosts": lambda spec, _: [f"{address} {name}" for name, address in spec.extra_hosts],
-    "DNSConfig": _dns,
-    "Secrets": _secrets,
-    "Configs": _configs,
+    "DNSConfig": _dns_config_to_json,
+    "Secrets": _secrets_to_json,
+    "Configs": _configs_to_json,
     "Isolation": lambda spec, _: spec.isolation or "default",
     "Sysctls": lambda spec, _: dict(spec.security.sysctls),
     "CapabilityAdd": lambda spec, _: api_capabilities(spec.security.cap_add),

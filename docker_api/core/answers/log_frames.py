@@ -17,7 +17,7 @@ SYSTEM_ERROR: Final = 3
 
 
 _STREAM_TYPES: Final = {LogStream.STDOUT: 1, LogStream.STDERR: 2}
-_PREFIX: Final = "com.docker.swarm"
+_DETAIL_KEY_PREFIX: Final = "com.docker.swarm"
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,8 +48,8 @@ def log_line(line: LogLine, how: LogFormat, node: str, service: str) -> bytes:
         node: The id of the node that ran the task.
         service: The service's id.
     """
-    number = _STREAM_TYPES[line.stream or LogStream.STDOUT]
-    if not (how.stdout if number == 1 else how.stderr):
+    stream_type = _STREAM_TYPES[line.stream or LogStream.STDOUT]
+    if not (how.stdout if stream_type == 1 else how.stderr):
         return b""
     parts = []
     if how.has_time:
@@ -57,16 +57,16 @@ def log_line(line: LogLine, how: LogFormat, node: str, service: str) -> bytes:
         moment = datetime.datetime.fromtimestamp(seconds, datetime.UTC)
         parts.append(f"{moment:%Y-%m-%dT%H:%M:%S}.{rest_ns:09}Z")
     if how.has_details:
-        parts.append(_details({"node": node, "service": service, "task": line.task_id}))
+        parts.append(_format_log_details({"node": node, "service": service, "task": line.task_id}))
     end = b"" if line.is_partial else b"\n"
     text = b"".join(part.encode() + b" " for part in parts) + line.line + end
-    return text if how.is_raw else frame(number, text)
+    return text if how.is_raw else frame(stream_type, text)
 
 
-def _details(ids: Mapping[str, str]) -> str:
+def _format_log_details(ids: Mapping[str, str]) -> str:
     """Format the ids that `details=1` puts before a line."""
     return ",".join(
-        f"{_PREFIX}.{name}.id={quote_plus(object_id)}" for name, object_id in ids.items()
+        f"{_DETAIL_KEY_PREFIX}.{name}.id={quote_plus(object_id)}" for name, object_id in ids.items()
     )
 
 

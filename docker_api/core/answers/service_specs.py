@@ -29,7 +29,7 @@ from dray.model import (
 __all__ = ["SERVICE_FIELDS", "endpoint_ports", "service_spec"]
 
 _FieldGetter: TypeAlias = Callable[[ServiceSpec, ProjectNames], Any]
-_CONDITIONS: Final = {
+_RESTART_CONDITION_NAMES: Final = {
     RestartCondition.ANY: "any",
     RestartCondition.UNLESS_STOPPED: "any",
     RestartCondition.ON_FAILURE: "on-failure",
@@ -39,7 +39,7 @@ _CRONJOB_LABEL_PREFIX: Final = "swarm.cronjob."
 _NANOS_PER_MILLICPU: Final = 1_000_000
 
 
-def _labels(spec: ServiceSpec, names: ProjectNames) -> dict[str, str]:
+def _labels_to_json(spec: ServiceSpec, names: ProjectNames) -> dict[str, str]:
     labels = stack_labels(names.project, spec.labels)
     if spec.dray.run is not None:  # swarm-cronjob would give it a schedule of its own
         labels = {
@@ -50,7 +50,7 @@ def _labels(spec: ServiceSpec, names: ProjectNames) -> dict[str, str]:
     return labels
 
 
-def _resources(spec: ServiceSpec, _: ProjectNames) -> Json:
+def _resources_to_json(spec: ServiceSpec, _: ProjectNames) -> Json:
     limits, reserved = spec.task.container.limits, spec.task.reservations
     generic = [
         {"DiscreteResourceSpec": {"Kind": resource.kind, "Value": resource.quantity}}
@@ -80,15 +80,18 @@ def _resources(spec: ServiceSpec, _: ProjectNames) -> Json:
     return resources
 
 
-def _restart_policy(spec: ServiceSpec, _: ProjectNames) -> Json:
+def _restart_policy_to_json(spec: ServiceSpec, _: ProjectNames) -> Json:
     policy = spec.task.restart
-    fields: Json = {"Condition": _CONDITIONS[policy.condition], "Delay": nanos(policy.delay_s)}
+    fields: Json = {
+        "Condition": _RESTART_CONDITION_NAMES[policy.condition],
+        "Delay": nanos(policy.delay_s),
+    }
     if policy.attempts_max is not None:
         fields["MaxAttempts"] = policy.attempts_max
     return fields | {"Window": nanos(policy.window_s)}
 
 
-def _placement(spec: ServiceSpec, names: ProjectNames) -> Json:
+def _placement_to_json(spec: ServiceSpec, names: ProjectNames) -> Json:
     placement = spec.placement
     signs = {ConstraintOp.EQUAL: "==", ConstraintOp.NOT_EQUAL: "!="}
     # Clients compare the exact text: stack files have spaces around the operator, commands none.
@@ -113,7 +116,7 @@ def _placement(spec: ServiceSpec, names: ProjectNames) -> Json:
     )
 
 
-def _networks(spec: ServiceSpec, names: ProjectNames) -> list[Json]:
+def _networks_to_json(spec: ServiceSpec, names: ProjectNames) -> list[Json]:
     if spec.task.network_mode in (NetworkMode.HOST, NetworkMode.NONE):
         return [{"Target": spec.task.network_mode.name.lower()}]
     default_aliases = (
@@ -131,12 +134,12 @@ def _networks(spec: ServiceSpec, names: ProjectNames) -> list[Json]:
     ]
 
 
-def _log_driver(spec: ServiceSpec, _: ProjectNames) -> Json:
+def _log_driver_to_json(spec: ServiceSpec, _: ProjectNames) -> Json:
     logging = spec.task.container.logging
     return _drop_empty({"Name": logging.driver, "Options": dict(logging.options)})
 
 
-def _mode(spec: ServiceSpec, _: ProjectNames) -> Json:
+def _mode_to_json(spec: ServiceSpec, _: ProjectNames) -> Json:
     mode = spec.mode
     match mode.kind:
         case ServiceModeKind.REPLICATED:
@@ -150,7 +153,7 @@ def _mode(spec: ServiceSpec, _: ProjectNames) -> Json:
             return {"GlobalJob": {}}
 
 
-def _update_config(spec: ServiceSpec, policy: UpdatePolicy) -> Json | None:
+def _update_config_to_json(spec: ServiceSpec, policy: UpdatePolicy) -> Json | None:
     if spec.mode.kind in JOB_KINDS:
         return None  # Swarm refuses one
     return {
@@ -181,35 +184,38 @@ def endpoint_ports(ports: Iterable[PublishedPort]) -> list[Json]:
     return entries
 
 
-def _endpoint(spec: ServiceSpec, _: ProjectNames) -> Json:
+def _endpoint_spec_to_json(spec: ServiceSpec, _: ProjectNames) -> Json:
     return _drop_empty(
         {"Mode": spec.endpoint_mode.name.lower(), "Ports": endpoint_ports(spec.ports)}
     )
 
 
-def _container_getter(name: str) -> _FieldGetter:
+def _make_container_field_getter(name: str) -> _FieldGetter:
     return lambda spec, names: CONTAINER_FIELDS[name](spec.task.container, names)
 
 
 SERVICE_FIELDS: Final[Mapping[str, _FieldGetter]] = {
     "Name": lambda spec, names: service_name(names.project, spec.name),
-    "Labels": _labels,
-    **{f"TaskTemplate.ContainerSpec.{name}": _container_getter(name) for name in CONTAINER_FIELDS},
-    "TaskTemplate.Resources": _resources,
-    "TaskTemplate.RestartPolicy": _restart_policy,
-    "TaskTemplate.Placement": _placement,
-    "TaskTemplate.Networks": _networks,
-    "TaskTemplate.LogDriver": _log_driver,
+    "Labels": _labels_to_json,
+    **{
+        f"TaskTemplate.ContainerSpec.{name}": _make_container_field_getter(name)
+        for name in CONTAINER_FIELDS
+    },
+    "TaskTemplate.Resources": _resources_to_json,
+    "TaskTemplate.RestartPolicy": _restart_policy_to_json,
+    "TaskTemplate.Placement": _placement_to_json,
+    "TaskTemplate.Networks": _networks_to_json,
+    "TaskTemplate.LogDriver": _log_driver_to_json,
     "TaskTemplate.ForceUpdate": lambda spec, _: spec.task.force,
     "TaskTemplate.Runtime": lambda _, __: "container",
-    "Mode": _mode,
-    "UpdateConfig": lambda spec, _: _update_config(spec, spec.update),
-    "RollbackConfig": lambda spec, _: _update_config(spec, spec.rollback),
-    "EndpointSpec": _endpoint,
+    "Mode": _mode_to_json,
+    "UpdateConfig": lambda spec, _: _update_config_to_json(spec, spec.update),
+    "RollbackConfig": lambda spec, _: _update_config_to_json(spec, spec.rollback),
+    "EndpointSpec": _endpoint_spec_to_json,
 }
 """The getter for each field that dray supports, by its path in the API."""
 
-_ALWAYS_PRESENT: Final = frozenset(
+_ALWAYS_PRESENT_FIELDS: Final = frozenset(
     {"Labels", "TaskTemplate.ForceUpdate"}
 )  # clients assume these exist
 
@@ -219,7 +225,7 @@ def service_spec(spec: ServiceSpec, names: ProjectNames, *, with_defaults: bool 
     api_spec: Json = {}
     for path, read in SERVICE_FIELDS.items():
         value = read(spec, names)
-        if value or path in _ALWAYS_PRESENT:
+        if value or path in _ALWAYS_PRESENT_FIELDS:
             *parents, last = path.split(".")
             container = api_spec
             for parent in parents:

@@ -15,14 +15,14 @@ from dray.views import Rollout, RolloutState, Service, SlotState
 
 __all__ = ["services"]
 
-_UPDATE_STATES: Final = {
+_UPDATE_STATE_BY_ROLLOUT_STATE: Final = {
     RolloutState.RUNNING: "updating",
     RolloutState.PAUSED: "paused",
     RolloutState.COMPLETED: "completed",
     RolloutState.ROLLING_BACK: "rollback_started",
     RolloutState.ROLLED_BACK: "rollback_completed",
 }
-_RUNNING: Final = frozenset({SlotState.RUNNING, SlotState.UNHEALTHY})
+_RUNNING_SLOT_STATES: Final = frozenset({SlotState.RUNNING, SlotState.UNHEALTHY})
 
 
 def services(
@@ -40,10 +40,13 @@ def services(
         cluster: Whose ranges their addresses are from.
         with_status: Also how many tasks run.
     """
-    return [_service(service, names_of, cluster, with_status=with_status) for service in found]
+    return [
+        _build_service_entry(service, names_of, cluster, with_status=with_status)
+        for service in found
+    ]
 
 
-def _service(
+def _build_service_entry(
     service: Service,
     names_of: Callable[[str], ProjectNames],
     cluster: ClusterRecord,
@@ -60,9 +63,9 @@ def _service(
         "CreatedAt": timestamp(record.created_unix_s),
         "UpdatedAt": timestamp(record.created_unix_s),
         "Spec": spec,
-        "Endpoint": _endpoint(record, spec, names, cluster),
+        "Endpoint": _endpoint_to_json(record, spec, names, cluster),
     }
-    if update := _update_status(service.rollout, is_converged=service.is_converged):
+    if update := _update_status_to_json(service.rollout, is_converged=service.is_converged):
         json["UpdateStatus"] = update
     if record.spec.mode.kind in JOB_KINDS:
         json["JobStatus"] = {
@@ -70,13 +73,13 @@ def _service(
             "LastExecution": timestamp(record.created_unix_s),
         }
     if with_status:
-        json["ServiceStatus"] = _status(service)
+        json["ServiceStatus"] = _service_status_to_json(service)
     mode = record.spec.mode.kind.name.lower().replace("_", "-")
     traits = {"label": spec["Labels"], "mode": mode, "runtime": "container"}
     return Entry(api_id, service_name(record.project, record.spec.name), json, traits)
 
 
-def _endpoint(
+def _endpoint_to_json(
     record: ServiceRecord, spec: Json, names: ProjectNames, cluster: ClusterRecord
 ) -> Json:
     endpoint_spec: Json = spec.get("EndpointSpec", {})
@@ -95,7 +98,7 @@ def _endpoint(
     return endpoint
 
 
-def _update_status(rollout: Rollout | None, *, is_converged: bool) -> Json | None:
+def _update_status_to_json(rollout: Rollout | None, *, is_converged: bool) -> Json | None:
     """Return the `UpdateStatus` of a rollout.
 
     Clients stop waiting when it is "completed". A pure scaling change is complete from the start,
@@ -103,16 +106,19 @@ def _update_status(rollout: Rollout | None, *, is_converged: bool) -> Json | Non
     """
     if rollout is None or (rollout.state is RolloutState.COMPLETED and not is_converged):
         return None
-    status: Json = {"State": _UPDATE_STATES[rollout.state], "Message": rollout.message}
+    status: Json = {
+        "State": _UPDATE_STATE_BY_ROLLOUT_STATE[rollout.state],
+        "Message": rollout.message,
+    }
     if rollout.started_unix_s:
         status["StartedAt"] = timestamp(rollout.started_unix_s)
     return status
 
 
-def _status(service: Service) -> Json:
+def _service_status_to_json(service: Service) -> Json:
     counts = {slot.state: slot.count for slot in service.slots}
     return {
-        "RunningTasks": sum(counts.get(state, 0) for state in _RUNNING),
+        "RunningTasks": sum(counts.get(state, 0) for state in _RUNNING_SLOT_STATES),
         "DesiredTasks": service.desired,
         "CompletedTasks": counts.get(SlotState.COMPLETED, 0),
     }

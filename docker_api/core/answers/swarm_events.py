@@ -12,14 +12,14 @@ from dray.model import Event, EventKind
 
 __all__ = ["event_message", "matches_filters", "wants_engine_events", "wants_swarm_events"]
 
-_TYPES: Final = {EventKind.SERVICE: "service", EventKind.NODE: "node"}
-_ACTIONS: Final = {
+_EVENT_TYPE_BY_KIND: Final = {EventKind.SERVICE: "service", EventKind.NODE: "node"}
+_ACTION_BY_REASON: Final = {
     "service created": "create",
     "service removed": "remove",
     "node joined": "create",
     "node removed": "remove",
 }
-_SWARM_ONLY: Final = frozenset({"service", "node", "secret", "config"})
+_SWARM_EVENT_TYPES: Final = frozenset({"service", "node", "secret", "config"})
 
 
 def event_message(event: Event, node_ids: Mapping[str, str]) -> Json | None:
@@ -29,7 +29,7 @@ def event_message(event: Event, node_ids: Mapping[str, str]) -> Json | None:
         event: The event.
         node_ids: Ids of nodes by name.
     """
-    kind = _TYPES.get(event.kind)
+    kind = _EVENT_TYPE_BY_KIND.get(event.kind)
     if kind is None:
         return None
     if event.kind is EventKind.SERVICE:
@@ -42,7 +42,7 @@ def event_message(event: Event, node_ids: Mapping[str, str]) -> Json | None:
         actor_id = node_ids.get(name, name)
     return {
         "Type": kind,
-        "Action": _ACTIONS.get(event.reason, "update"),
+        "Action": _ACTION_BY_REASON.get(event.reason, "update"),
         "Actor": {"ID": actor_id, "Attributes": {"name": name}},
         "scope": "swarm",
         "time": int(event.unix_s),
@@ -71,12 +71,12 @@ def matches_filters(message: Json, filters: Filters) -> bool:
 
 def wants_swarm_events(filters: Filters) -> bool:
     """Return whether the filters can match a cluster event."""
-    types = filters.get("type", _SWARM_ONLY)
-    return "swarm" in filters.get("scope", ("swarm",)) and bool(types & _SWARM_ONLY)
+    types = filters.get("type", _SWARM_EVENT_TYPES)
+    return "swarm" in filters.get("scope", ("swarm",)) and bool(types & _SWARM_EVENT_TYPES)
 
 
 def wants_engine_events(filters: Filters) -> bool:
     """Return whether the filters can match an event of the local engine."""
     types = filters.get("type")
-    is_other = types is None or bool(types - _SWARM_ONLY)
+    is_other = types is None or bool(types - _SWARM_EVENT_TYPES)
     return "local" in filters.get("scope", ("local",)) and is_other

@@ -32,7 +32,7 @@ from dray.views import SlotState, Task
 
 __all__ = ["TaskContext", "task_entry", "task_id", "with_unreachable_fallback"]
 
-_STATES: Final = {
+_SWARM_STATE_BY_ATTEMPT_STATE: Final = {
     AttemptState.PENDING: "accepted",
     AttemptState.PULLING: "preparing",
     AttemptState.CREATING: "preparing",
@@ -44,9 +44,16 @@ _STATES: Final = {
     AttemptState.REJECTED: "rejected",
     AttemptState.STOPPED: "shutdown",
 }
-_FINISHED_STATES: Final = {SlotState.COMPLETED: "complete", SlotState.FAILED: "failed"}
+_SWARM_STATE_BY_FINISHED_SLOT_STATE: Final = {
+    SlotState.COMPLETED: "complete",
+    SlotState.FAILED: "failed",
+}
 _UNREACHABLE_STATE: Final = "orphaned"
-_MESSAGES: Final = {"running": "started", "complete": "finished", "shutdown": "shutdown"}
+_STATUS_MESSAGE_BY_STATE: Final = {
+    "running": "started",
+    "complete": "finished",
+    "shutdown": "shutdown",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +101,7 @@ def with_unreachable_fallback(tasks: Sequence[Task]) -> list[Task]:
     served = {
         task.slot.service_key
         for task in tasks
-        if not (task.is_unheard or task.is_stopping) and _state(task) == "running"
+        if not (task.is_unheard or task.is_stopping) and _get_swarm_state(task) == "running"
     }
     return [
         replace(task, is_unheard=task.is_unheard and task.slot.service_key in served)
@@ -112,7 +119,10 @@ def task_entry(task: Task, of: TaskContext) -> Entry:
     """Return a task, or a slot that waits for one."""
     spec, slot = of.own.spec, task.slot
     api_id, is_global = task_id(task), spec.mode.kind in GLOBAL_KINDS
-    state, desired_state = _state(task), _desired_state(task, is_job=spec.mode.kind in JOB_KINDS)
+    state, desired_state = (
+        _get_swarm_state(task),
+        _get_desired_state(task, is_job=spec.mode.kind in JOB_KINDS),
+    )
     started_s = of.own.created_unix_s
     if task.observed is not None:
         started_s = task.observed.started_unix_s or task.observed.since_unix_s or started_s
@@ -125,63 +135,63 @@ def task_entry(task: Task, of: TaskContext) -> Entry:
         "Labels": {},
         "Spec": of.template,
         "ServiceID": service_id(slot.project, slot.service),
-        "Status": _status(task, state, of, since_s or started_s),
+        "Status": _task_status_to_json(task, state, of, since_s or started_s),
         "DesiredState": desired_state,
     }
     if not is_global:
         json["Slot"] = slot.slot
     if task.node_id:
         json["NodeID"] = task.node_id
-    if attachments := _attachments(task.observed, of):
+    if attachments := _network_attachments_to_json(task.observed, of):
         json["NetworksAttachments"] = attachments
     if spec.mode.kind in JOB_KINDS:
         json["JobIteration"] = {"Index": spec.task.force}
     number = (task.node_id or "") if is_global else slot.slot
     name = f"{service_name(slot.project, slot.service)}.{number}.{api_id}"
-    return Entry(api_id, name, json, _filter_values(json, of))
+    return Entry(api_id, name, json, _build_filter_values(json, of))
 
 
-def _filter_values(json: Json, of: TaskContext) -> Mapping[str, str | Mapping[str, str]]:
+def _build_filter_values(json: Json, context: TaskContext) -> Mapping[str, str | Mapping[str, str]]:
     return {
-        "label": stack_labels(of.newest.project, of.newest.spec.labels),
+        "label": stack_labels(context.newest.project, context.newest.spec.labels),
         "service": json["ServiceID"],
         "node": json.get("NodeID", ""),
         "desired-state": json["DesiredState"],
         "runtime": "container",
-        "_up-to-date": str(of.is_current).lower(),
+        "_up-to-date": str(context.is_current).lower(),
     }
 
 
-def _state(task: Task) -> str:
+def _get_swarm_state(task: Task) -> str:
     """Return the Swarm task state; a running task on an unreachable node is "orphaned"."""
     if task.task_id is None:
-        return _FINISHED_STATES.get(task.state, "pending")
+        return _SWARM_STATE_BY_FINISHED_SLOT_STATE.get(task.state, "pending")
     report = task.observed
     if report is None:
         return "assigned"
     if report.state is AttemptState.RUNNING and report.health is Health.STARTING:
         return "starting"  # as in Swarm, until the first health check passes
-    state = _STATES[report.state]
+    state = _SWARM_STATE_BY_ATTEMPT_STATE[report.state]
     return _UNREACHABLE_STATE if state == "running" and task.is_unheard else state
 
 
-def _desired_state(task: Task, *, is_job: bool) -> str:
+def _get_desired_state(task: Task, *, is_job: bool) -> str:
     if task.is_stopping or (task.task_id is None and task.state is SlotState.FAILED):
         return "shutdown"
     return "complete" if is_job else "running"
 
 
-def _status(task: Task, state: str, of: TaskContext, since_s: float) -> Json:
+def _task_status_to_json(task: Task, state: str, context: TaskContext, since_s: float) -> Json:
     report = task.observed
     status: Json = {
         "Timestamp": timestamp(since_s),
         "State": state,
-        "Message": _MESSAGES.get(state, state),
-        "PortStatus": _ports(state, of),
+        "Message": _STATUS_MESSAGE_BY_STATE.get(state, state),
+        "PortStatus": _port_status_to_json(state, context),
     }
     reason = task.reason or (report.reason if report else "")
     if state == _UNREACHABLE_STATE:
-        reason = f"node {task.node_name} does not answer"
+        reason = f"node {task.node_name} does not respond"
     if reason and state not in ("complete", "shutdown"):
         status["Err"] = reason
     if report is not None and report.container_id:
@@ -193,7 +203,7 @@ def _status(task: Task, state: str, of: TaskContext, since_s: float) -> Json:
     return status
 
 
-def _ports(state: str, of: TaskContext) -> Json:
+def _port_status_to_json(state: str, context: TaskContext) -> Json:
     """Return the ports that the task publishes in host mode."""
     ports = [
         {
@@ -202,21 +212,21 @@ def _ports(state: str, of: TaskContext) -> Json:
             "PublishedPort": port.published,
             "PublishMode": "host",
         }
-        for port in of.own.spec.ports
+        for port in context.own.spec.ports
         if port.mode is PublishMode.HOST
     ]
     return {"Ports": ports} if ports and state == "running" else {}
 
 
-def _attachments(report: AttemptReport | None, of: TaskContext) -> list[Json]:
+def _network_attachments_to_json(report: AttemptReport | None, context: TaskContext) -> list[Json]:
     """Return the networks that a task is on; it has one address on all of them."""
-    task = of.own.spec.task
+    task = context.own.spec.task
     if report is None or not report.address or task.network_mode is not NetworkMode.CLUSTER:
         return []
-    length = ipaddress.ip_network(of.cluster.range_cidr).prefixlen
+    length = ipaddress.ip_network(context.cluster.range_cidr).prefixlen
     return [
         {
-            "Network": swarm_network(of.names.network(network.network), of.cluster),
+            "Network": swarm_network(context.names.network(network.network), context.cluster),
             "Addresses": [f"{report.address}/{length}"],
         }
         for network in task.networks

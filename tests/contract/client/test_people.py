@@ -228,7 +228,7 @@ async def test_what_is_wrong_with_a_login_is_said(authority, eve):
         assert "belongs to another cluster" in await refused(eve, address, other)
     assert "refuses connections" in await refused(eve, address, token)
     async with cluster() as made:
-        assert "answers without TLS" in await refused(eve, made.first.address, token)
+        assert "responds without TLS" in await refused(eve, made.first.address, token)
 
 
 @pytest.fixture(name="other_servers")
@@ -247,7 +247,7 @@ def _other_servers(authority, tmp_path):
     return (
         (found[0], "is not a scheduler"),
         (None, "is not a scheduler"),
-        (found[1], "the time on this machine (set the clock"),
+        (found[1], "the time on this host (set the clock"),
     )
 
 

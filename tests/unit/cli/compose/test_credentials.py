@@ -127,7 +127,7 @@ def test_only_the_registries_that_are_asked_for_can_fail(tmp_path: Path) -> None
     [
         ({"auths": {"registry.example": {"auth": _auth("ci", "token")}}}, _auth("ci", "token"), ""),
         ({"auths": {"other.example": {"auth": _auth("ci", "token")}}}, "dTpw", ""),
-        ({"auths": {"registry.example": {"auth": "%"}}}, "dTpw", "`auth` is not the base 64"),
+        ({"auths": {"registry.example": {"auth": "%"}}}, "dTpw", "`auth` is not a base64"),
         ("secret", "dTpw", "auths is not an object"),
     ],
     ids=["first", "of another", "broken", "no object"],

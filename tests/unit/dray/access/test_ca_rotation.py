@@ -60,7 +60,7 @@ def test_a_lineage_comes_back_from_its_file() -> None:
     assert trusted_ids(lineage.pem) == IDS
     assert trusted_ids(CaBundle(NEW).pem) == IDS[1:2]
     assert CaBundle(NEW).endorsements == b""
-    with pytest.raises(InvalidRequest, match="does not belong"):
+    with pytest.raises(InvalidRequest, match="does not match"):
         CaBundle.from_pem(lineage.pem, key_pem(OLD.key))
 
 
