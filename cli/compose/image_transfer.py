@@ -87,18 +87,18 @@ async def send_images(
         is_color: Whether a terminal gets colours.
 
     Raises:
-        DrayError: Every upload failed, or no node is reachable.
+        DrayError: An image reached no node, or no node is reachable.
     """
     nodes = await _wait_for_reachable_nodes(client)
     semaphore = asyncio.Semaphore(CONCURRENT_UPLOADS_MAX)
-    failures: list[DrayError] = []
+    failures: dict[str, list[DrayError]] = {reference: [] for reference in images}
 
     async def upload(node: str, reference: str, image_id: str) -> None:
         async with semaphore:
             try:
                 copied_bytes = await _upload_image(client, node, reference, image_id, progress)
             except DrayError as error:
-                failures.append(error)
+                failures[reference].append(error)
                 progress.say(f"warning: cannot send {reference} to {node}: {error}")
                 return
             finally:
@@ -112,8 +112,9 @@ async def send_images(
             for reference, image_id in images.items():
                 for node in nodes:
                     group.create_task(upload(node, reference, image_id))
-    if failures and len(failures) == len(nodes) * len(images):
-        raise failures[0]
+    for errors in failures.values():
+        if len(errors) == len(nodes):
+            raise errors[0]
 
 
 async def _wait_for_reachable_nodes(client: Client) -> list[str]:

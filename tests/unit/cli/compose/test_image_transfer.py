@@ -145,3 +145,32 @@ async def test_without_any_node_nothing_is_applied(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(dray.cli.compose.image_transfer, "FIRST_NODE_TIMEOUT_S", 0.0)
     with pytest.raises(Unavailable, match="no node can be reached"):
         await send_images(Election(()), {"web:1": ID}, io.StringIO())  # type: ignore[arg-type]
+
+
+class Refusing(Election):
+    """A cluster of two nodes, which refuse some uploads."""
+
+    def __init__(self, *refused: tuple[str, str]) -> None:
+        """Refuse these (node, reference) pairs."""
+        super().__init__((NodeCondition.READY,) * 2)
+        self._refused = refused
+
+    async def load_image(
+        self, node: str, image: ImageIdentity, archive: object
+    ) -> LoadImageResponse:
+        """Have the image already, or refuse it."""
+        if (node, image.reference) in self._refused:
+            raise Unavailable(f"no space for {image.reference}")
+        return LoadImageResponse()
+
+
+async def test_every_image_must_reach_a_node() -> None:
+    """Nodes copy an image from each other, but one that no node has can never run."""
+    images = {"web:1": ID, "db:1": ID}
+    cluster: Any = Refusing(("n1", "web:1"), ("n2", "db:1"))
+    err = io.StringIO()
+    await send_images(cluster, images, err)
+    assert "warning: cannot send web:1 to n1: no space" in err.getvalue()
+    cluster = Refusing(("n1", "db:1"), ("n2", "db:1"))
+    with pytest.raises(Unavailable, match="no space for db:1"):
+        await send_images(cluster, images, io.StringIO())
