@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
+from dray.cli.views.text import enum_name
 
 if TYPE_CHECKING:
     from dray.views import Node, SchedulerStatus
 
 __all__ = ["ComponentVersion", "CreatedClusterView", "VersionsView", "list_cluster_versions"]
+
+_CONNECTED_CONDITIONS: Final = ("ready", "isolated")  # the leader has a stream to the node
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,13 +52,15 @@ class CreatedClusterView:
 class ComponentVersion:
     """One program's version, and what it runs on; what is not known is empty.
 
-    `component` is "client", "scheduler NAME" or "node NAME".
+    `component` is "client", "scheduler NAME" or "node NAME". Only a node has a `condition`; unless
+    it is connected, the other fields are those that it last reported.
     """
 
     component: str
     version: str
     python: str
     platform: str
+    condition: str = ""
 
 
 def list_cluster_versions(
@@ -72,9 +77,8 @@ def list_cluster_versions(
         )
     for node in nodes:
         version = node.info.version if node.info else ""
-        components.append(
-            ComponentVersion(f"node {node.record.name}", version, "", _format_platform(node))
-        )
+        name, condition = f"node {node.record.name}", enum_name(node.condition)
+        components.append(ComponentVersion(name, version, "", _format_platform(node), condition))
     return components
 
 
@@ -86,23 +90,33 @@ def _format_platform(node: Node | None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class VersionsView:
-    """The versions of all components that responded; the client comes first."""
+    """The versions of all components; the client comes first."""
 
     components: tuple[ComponentVersion, ...]
 
     def table(self) -> Table:
-        """Return one row for each program."""
+        """Return one row for each program, with a note for each node that is not connected."""
+        columns = ("COMPONENT", "VERSION", "PYTHON", "PLATFORM", "NOTE")
         rows = tuple(
             (
                 component.component,
                 component.version or "unknown",
                 component.python,
                 component.platform,
+                _disconnected_note(component),
             )
             for component in self.components
         )
-        return Table(("COMPONENT", "VERSION", "PYTHON", "PLATFORM"), rows)
+        if any(row[-1] for row in rows):
+            return Table(columns, rows, has_notes=True)
+        return Table(columns[:-1], tuple(row[:-1] for row in rows))
 
     def plain(self) -> object:
         """Return a list of objects with the fields of `ComponentVersion`."""
         return [asdict(component) for component in self.components]
+
+
+def _disconnected_note(component: ComponentVersion) -> str:
+    if component.condition in ("", *_CONNECTED_CONDITIONS):
+        return ""
+    return component.condition + ("; last reported version" if component.version else "")

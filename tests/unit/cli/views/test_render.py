@@ -132,7 +132,8 @@ def test_programs_get_the_same_facts_in_both_formats() -> None:
     show(view, OutputFormat.YAML, as_yaml)
     assert json.loads(as_json.getvalue()) == yaml.safe_load(as_yaml.getvalue()) == view.plain()
     assert "店" in as_json.getvalue()
-    assert list(json.loads(as_json.getvalue())[0]) == ["component", "version", "python", "platform"]
+    keys = ["component", "version", "python", "platform", "condition"]
+    assert list(json.loads(as_json.getvalue())[0]) == keys
 
 
 def test_a_row_of_the_wrong_length_is_a_bug() -> None:
