@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.storage.core import UNTAGGED_NAME, images_by_name, volume_display_name
 from dray.cli.views.tables import Table
 from dray.cli.views.text import bytes_text, format_age, format_timestamp, pluralize
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.images import short_digests
 
 if TYPE_CHECKING:
@@ -85,6 +86,11 @@ class VolumesView:
 
     def table(self) -> Table:
         """Return one row per volume."""
+        nodes_by_mount = {
+            mount: placed.node
+            for placed in self.found
+            if placed.volume.users and (mount := _anonymous_mount(placed.volume))
+        }
         rows = tuple(
             (
                 volume_display_name(placed.volume),
@@ -92,7 +98,7 @@ class VolumesView:
                 "" if placed.volume.size_bytes is None else bytes_text(placed.volume.size_bytes),
                 format_age(placed.volume.created_unix_s, self.now_s),
                 placed.volume.driver,
-                ", ".join((*placed.volume.users, *_stale_note(placed.volume))),
+                _describe_users(placed.volume, nodes_by_mount),
             )
             for placed in self.found
         )
@@ -120,6 +126,24 @@ class VolumesView:
             }
             for placed in self.found
         ]
+
+
+def _anonymous_mount(volume: StoredVolume) -> tuple[str, str] | None:
+    """Return the slot and the container path of an anonymous volume; None for other volumes."""
+    key = parse_anonymous_key(volume.key)
+    return (f"{volume.project}/{key.service}.{key.slot}", key.target) if key else None
+
+
+def _describe_users(volume: StoredVolume, nodes_by_mount: Mapping[tuple[str, str], str]) -> str:
+    """Return who uses a volume, or which volume has taken its place.
+
+    A failover or a start-first update gives a replica a second anonymous volume for the same path.
+    """
+    mount = _anonymous_mount(volume)
+    if not volume.users and mount is not None and mount in nodes_by_mount:
+        return f"left behind: {mount[0]} uses another volume on {nodes_by_mount[mount]}"
+    # Nodes list a slot once for each of its containers, including those that have exited.
+    return ", ".join((*dict.fromkeys(volume.users), *_stale_note(volume)))
 
 
 def _stale_note(volume: StoredVolume) -> tuple[str, ...]:

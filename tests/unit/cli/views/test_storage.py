@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.cli.storage.core import find_volumes_by_name, plan_prune, volumes_of
-from dray.cli.views.storage import DiskView, ImagesView, prune_lines
+from dray.cli.views.storage import DiskView, ImagesView, VolumesView, prune_lines
 from dray.images import full_name
 from dray.views import StorageAnswer, StoredImage, StoredVolume
 
@@ -80,3 +80,16 @@ def test_only_unused_anonymous_volumes_are_pruned_and_only_on_request() -> None:
     assert (prune.volumes, prune.bytes_min) == ((left,), MB)
     assert "    shop/db.1.x7k2mq@/data" in prune_lines(prune)
     assert left in [placed.volume for placed in volumes_of(nodes)]
+
+
+def test_an_anonymous_volume_left_by_a_failover_is_marked() -> None:
+    """Otherwise it looks like a second row for the replica's volume. A slot is named once."""
+    old = StoredVolume("a", project="shop", key="db.1.aaaaaa@/data")
+    new = StoredVolume("b", project="shop", key="db.1.bbbbbb@/data", users=("shop/db.1",) * 2)
+    stopped = StoredVolume("c", project="shop", key="db.2.cccccc@/data")
+    nodes = {"n1": StorageAnswer(volumes=(old, stopped)), "n2": StorageAnswer(volumes=(new,))}
+    assert [row[-1] for row in VolumesView(volumes_of(nodes), 0.0).table().rows] == [
+        "left behind: shop/db.1 uses another volume on n2",
+        "shop/db.1",
+        "",
+    ]
