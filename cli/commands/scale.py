@@ -41,7 +41,7 @@ async def _scale(args: argparse.Namespace, context: Context) -> ExitCode:
         tasks = await list_tasks_to_stop(client, project, stopped)
         reply = await client.scale_services(project, replicas)
         view = ChangesView(project, reply.revision, reply.services)
-        status = await finish(client, context, args, project, view)
+        status = await finish(client, context, args, project, view, is_scaling=True)
         return status or await confirm_stopped(client, context, tasks)
 
 

@@ -74,7 +74,8 @@ async def _start(
         }
         if status or args.detach or not active:
             return status
-        return await wait_for(client, context, project, Progress(active), args.timeout)
+        progress = Progress(active, is_scaling=True)
+        return await wait_for(client, context, project, progress, args.timeout)
 
 
 def _last_stopped(off: Iterable[ServiceRecord]) -> set[str]:

@@ -231,4 +231,4 @@ async def scale(
         return ExitCode.CONVERGED
     reply = await client.scale_services(project, replicas)
     view = ChangesView(project, reply.revision, reply.services)
-    return await finish(client, context, args, project, view)
+    return await finish(client, context, args, project, view, is_scaling=True)

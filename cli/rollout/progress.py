@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.cli.rollout.crashes import CrashTracker
+from dray.cli.rollout.stability import TaskStabilityTracker
 from dray.cli.views.text import ports_text, requests_text, slots_text
 from dray.model import JOB_KINDS, DependencyCondition, PublishedPort
 from dray.views import (
@@ -80,23 +81,32 @@ _DONE_STATES: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
 class Progress:
     """Tracks the services that a command waits for."""
 
-    def __init__(self, wanted: Mapping[str, int], *, is_promotion: bool = False) -> None:
+    def __init__(
+        self, wanted: Mapping[str, int], *, is_promotion: bool = False, is_scaling: bool = False
+    ) -> None:
         """Wait for these services, by name, to converge at these revisions or newer ones.
 
         An update that waits for manual promotion counts as converged, unless the command is that
-        promotion (`is_promotion`).
+        promotion (`is_promotion`). A command that only sets replica counts (`is_scaling`) does not
+        fail because of a rollback: it waits for the replicas of the restored revision.
         """
         self._requested = dict(wanted)
         self._wanted = dict(wanted)  # with the failed jobs that those wait for
         self._is_promotion = is_promotion
+        self._is_scaling = is_scaling
         self._services: dict[str, Service] = {}
         self._last_lines: dict[str, str] = {}
         self._crashes = CrashTracker()
+        self._stability = TaskStabilityTracker()
+        self._last_response_s = 0.0  # monotonic
 
     def fold(self, changes: Iterable[ObjectChange], now_s: float = 0.0) -> list[str]:
         """Apply changes seen at a monotonic time; return a line for each service that changed."""
         lines: list[str] = []
+        self._last_response_s = now_s
         for change in changes:
+            if change.task is not None:
+                self._stability.observe(change.task, now_s, is_deleted=change.is_deleted)
             service = change.service
             if service is None:
                 continue
@@ -132,6 +142,22 @@ class Progress:
     def forget(self) -> None:
         """Drop all service state, because the watch was reset and will resend it."""
         self._services.clear()
+        self._stability.clear()
+
+    def needs_task_states(self) -> bool:
+        """Return whether the outcome depends on changes of tasks, besides those of services."""
+        return any(map(self._is_scaled_after_rollback, self._requested))
+
+    def _is_scaled_after_rollback(self, name: str) -> bool:
+        service = self._services.get(name)
+        if not self._is_scaling or service is None or name not in self._requested:
+            return False
+        rollout = service.rollout
+        return (
+            rollout is not None
+            and rollout.state is RolloutState.ROLLED_BACK
+            and rollout.to_revision >= self._requested[name]
+        )
 
     def outcome(self) -> Outcome:
         """Return the overall outcome: the worst one, once nothing is pending."""
@@ -184,7 +210,11 @@ class Progress:
         if record.spec.mode.is_off and record.revision >= revision:
             # The result of an earlier update is irrelevant to a stopped service.
             return Outcome.CONVERGED if service.is_converged else Outcome.PENDING
-        if (
+        if self._is_scaled_after_rollback(name):
+            is_stable = self._stability.has_stable_replicas(service, self._last_response_s)
+            if service.is_converged or is_stable:
+                return Outcome.CONVERGED
+        elif (
             rollout is not None
             and rollout.to_revision >= revision
             and rollout.state in _OUTCOME_BY_ROLLOUT_STATE
@@ -260,8 +290,22 @@ class Progress:
             f"{name}: {problem}"
             for name in sorted(self._wanted)
             if name in self._services
-            for problem in (*self._services[name].problems, *self._crashes.warnings(name))
+            for problem in (
+                *self._services[name].problems,
+                *self._crashes.warnings(name),
+                *self._rollback_warnings(name),
+            )
         ]
+
+    def _rollback_warnings(self, name: str) -> tuple[str, ...]:
+        service = self._services[name]
+        if not self._is_scaled_after_rollback(name) or not service.desired:
+            return ()
+        assert service.rollout is not None
+        return (
+            f"its last update was rolled back, so it runs revision {service.rollout.from_revision}"
+            "; `dray up` retries the update",
+        )
 
     def failures(self) -> list[str]:
         """Return the messages of the services' rollouts, which explain their failures."""

@@ -33,6 +33,7 @@ async def finish(
     view: ChangesView,
     *,
     is_promotion: bool = False,
+    is_scaling: bool = False,
 ) -> ExitCode:
     """Print the changes of a write, and wait for them unless `--detach` is given.
 
@@ -43,6 +44,7 @@ async def finish(
         project: The project whose services are waited for.
         view: The changes.
         is_promotion: The write promoted a canary update.
+        is_scaling: The write only set replica counts.
     """
     is_plain = context.settings.output_format not in (None, OutputFormat.TABLE)
     if is_plain:
@@ -60,7 +62,7 @@ async def finish(
     }
     if args.detach or not wanted:
         return ExitCode.CONVERGED
-    progress = Progress(wanted, is_promotion=is_promotion)
+    progress = Progress(wanted, is_promotion=is_promotion, is_scaling=is_scaling)
     return await wait_for(client, context, project, progress, args.timeout)
 
 
@@ -111,13 +113,20 @@ async def wait_for_outcome(
     client: Client, project: str, progress: Progress, show: Callable[[list[str]], None]
 ) -> Outcome:
     """Watch a project until the awaited services have converged or failed."""
-    replies = client.watch([WatchKind.SERVICE], project, is_patient=True, with_environment=False)
-    async for reply in replies:
-        if reply.is_reset:
-            progress.forget()
-        show(progress.fold(reply.changes, asyncio.get_running_loop().time()))
-        if (outcome := progress.outcome()) is not Outcome.PENDING:
-            return outcome
+    # Tasks are far more numerous than services, so they are watched only when needed.
+    for kinds in ([WatchKind.SERVICE], [WatchKind.SERVICE, WatchKind.TASK]):
+        replies = client.watch(kinds, project, is_patient=True, with_environment=False)
+        async with contextlib.aclosing(replies):
+            async for reply in replies:
+                if reply.is_reset:
+                    progress.forget()
+                show(progress.fold(reply.changes, asyncio.get_running_loop().time()))
+                if (outcome := progress.outcome()) is not Outcome.PENDING:
+                    return outcome
+                if WatchKind.TASK not in kinds and progress.needs_task_states():
+                    break
+            else:
+                break
     raise Unavailable("the cluster has stopped reporting on the project")
 
 

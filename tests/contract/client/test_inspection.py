@@ -18,6 +18,7 @@ from dray.model import (
     ContainerSpec,
     EnvVar,
     FileMount,
+    Health,
     ImageOptions,
     ProjectSpec,
     SecretSpec,
@@ -28,8 +29,8 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import RolloutState
-from tests.builders import a_key, a_service
-from tests.contract.client.rig import cluster, project_of, with_nodes
+from tests.builders import a_key, a_service, a_slot, a_task
+from tests.contract.client.rig import cluster, project_of, running, with_nodes
 from tests.contract.client.test_commands import typed
 from tests.contract.client.test_node_verbs import dray
 
@@ -63,6 +64,7 @@ async def test_version_lists_schedulers_and_nodes() -> None:
         "version": "0.1.0",
         "python": "",
         "platform": "linux/amd64",
+        "condition": "ready",
     }
 
 
@@ -144,3 +146,20 @@ async def test_the_deployed_config_after_a_failed_update(
         status, out, err = await typed(made, "config", "--deployed", "shop", "--images")
         assert (status, out) == (0, f"{image}\n")
         assert note in err
+
+
+@pytest.mark.parametrize("command", ["scale shop/web=1", "start shop/web"])
+async def test_scaling_after_a_rollback_succeeds(command: str) -> None:
+    """The replica of the restored revision is healthy, which is all that was asked for."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        for reference in ("web:1", "web:2"):
+            await client.apply_project(project_of(a_service("web", image=reference)))
+        revisions = (ServiceRevision(1), ServiceRevision(2))
+        verdict = RolloutVerdict(a_key(), RolloutState.ROLLED_BACK, *revisions)
+        await made.write(Put(keys.rollout_key(a_key()), encode(verdict)))
+        await made.assign({1: [a_task(1, a_slot(1))]})
+        made.report(running(a_task(1), health=Health.HEALTHY))
+        made.lead()
+        status, _, err = await typed(made, *command.split(), "--timeout", "30")
+        assert (status, "it runs revision 1" in err) == (ExitCode.CONVERGED, True), err

@@ -1,0 +1,89 @@
+"""After a rollback, `dray scale` and `dray start` report on the replicas, not on the update."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.cli.rollout.crashes import CRASH_LOOP_WAIT_S
+from dray.cli.rollout.progress import Outcome, Progress
+from dray.model import Health
+from dray.views import ObjectChange, RolloutState, SlotState, SlotStateCount, Task
+from tests.unit.cli.views.builders import a_service_view, a_task_view
+
+SERVICE = replace(
+    a_service_view(revision=3, rollout=RolloutState.ROLLED_BACK),
+    slots=(SlotStateCount(SlotState.RUNNING, 2),),
+    desired=2,
+)
+MONITOR_S = SERVICE.record.spec.update.monitor_s
+
+
+def _second_task(**report_fields: object) -> Task:
+    task = a_task_view(2)
+    return replace(task, observed=replace(task.observed, **report_fields))
+
+
+def _scaling(*tasks: Task, service=SERVICE) -> Progress:
+    progress = Progress({"web": 3}, is_scaling=True)
+    progress.fold([ObjectChange(service=service), *(ObjectChange(task=task) for task in tasks)])
+    return progress
+
+
+def test_healthy_replicas_are_a_success_with_a_warning() -> None:
+    """The user learns that they do not run the newest revision."""
+    progress = _scaling(a_task_view(1), a_task_view(2))
+    assert progress.outcome() is Outcome.CONVERGED
+    assert progress.warnings() == [
+        "web: its last update was rolled back, so it runs revision 2; `dray up` retries the update"
+    ]
+
+
+@pytest.mark.parametrize(
+    "second",
+    [
+        _second_task(health=Health.STARTING),
+        a_task_view(2, state=SlotState.UNHEALTHY),
+        a_task_view(2, state=SlotState.UNKNOWN),
+        replace(a_task_view(2), is_crash_looping=True),
+        replace(_second_task(next_attempt_unix_s=1.0), state=SlotState.COMPLETED),
+        Task(a_task_view(2).slot, SlotState.PENDING),
+    ],
+    ids=["unchecked", "unhealthy", "node lost", "crash loop", "restarted", "pending"],
+)
+def test_a_replica_that_is_not_ready_is_never_a_success(second: Task) -> None:
+    """However long the others have run."""
+    progress = _scaling(a_task_view(1), second)
+    progress.fold([], 3_600.0)
+    assert progress.outcome() is Outcome.PENDING
+
+
+def test_a_replica_without_a_health_check_is_monitored() -> None:
+    """A restart begins the monitor period again."""
+    progress = _scaling(a_task_view(1), _second_task(health=Health.NONE))
+    assert progress.outcome() is Outcome.PENDING
+    progress.fold([ObjectChange(task=_second_task(health=Health.NONE, attempt=3))], MONITOR_S)
+    assert progress.outcome() is Outcome.PENDING
+    progress.fold([], 2 * MONITOR_S)
+    assert progress.outcome() is Outcome.CONVERGED
+
+
+def test_surplus_and_deleted_tasks_keep_it_waiting() -> None:
+    """The number of replicas must be exact."""
+    slots = (*SERVICE.slots, SlotStateCount(SlotState.STOPPING, 1))
+    progress = _scaling(a_task_view(1), a_task_view(2), service=replace(SERVICE, slots=slots))
+    assert progress.outcome() is Outcome.PENDING
+    deleted = ObjectChange(task=a_task_view(2), is_deleted=True)
+    progress.fold([ObjectChange(service=SERVICE), deleted])
+    assert progress.outcome() is Outcome.PENDING
+
+
+def test_replicas_that_fail_are_a_failure() -> None:
+    """Those that are not restarted, and those in a crash loop."""
+    assert _scaling(service=replace(SERVICE, failed=2)).outcome() is Outcome.FAILED
+    progress = _scaling()
+    for restarts in (3, 4):
+        looping = replace(SERVICE, slots=(SlotStateCount(SlotState.RUNNING, 2, 1, restarts),))
+        progress.fold([ObjectChange(service=looping)], restarts * CRASH_LOOP_WAIT_S)
+    assert progress.outcome() is Outcome.CRASH_LOOP
