@@ -136,29 +136,31 @@ def main(
             encoding = None if stream.isatty() else "utf-8"
             stream.reconfigure(encoding=encoding, errors="replace")
     try:
-        status = _run(sys.argv[1:] if arguments is None else arguments, environment)
+        status = _parse_and_run(sys.argv[1:] if arguments is None else arguments, environment)
         sys.stdout.flush()
     except DrayError as error:
         return _report_error(str(error), exit_code_of(error))
     except KeyboardInterrupt:
         return _report_error("interrupted", ExitCode.INTERRUPTED)
     except BrokenPipeError:
-        return _discard_output(ExitCode.OUTPUT_CLOSED)
+        return _discard_buffered_stdout(ExitCode.OUTPUT_CLOSED)
     except OSError as error:
-        place = f"{error.filename}: " if error.filename else ""
-        if error.errno == errno.ENOSPC and not place:
-            place = "cannot write the output: "
-        return _discard_output(_report_error(f"{place}{error.strerror}", ExitCode.REFUSED))
+        prefix = f"{error.filename}: " if error.filename else ""
+        if error.errno == errno.ENOSPC and not prefix:
+            prefix = "cannot write the output: "
+        return _discard_buffered_stdout(
+            _report_error(f"{prefix}{error.strerror}", ExitCode.REFUSED)
+        )
     return status
 
 
-def _run(arguments: Sequence[str], environment: Mapping[str, str] | None) -> int:
+def _parse_and_run(arguments: Sequence[str], environment: Mapping[str, str] | None) -> int:
     parser = _parser()
     parser.words = _expand_aliases(arguments)
-    given, rest = parser.parse_known_args(parser.words)
-    verb: str | None = given.verb
+    args, rest = parser.parse_known_args(parser.words)
+    verb: str | None = args.verb
     if rest:
-        _refuse_unknown_arguments(verb or "", rest)
+        _raise_unknown_arguments(verb or "", rest)
     if verb is None:
         parser.print_help()
         return ExitCode.USAGE
@@ -166,11 +168,11 @@ def _run(arguments: Sequence[str], environment: Mapping[str, str] | None) -> int
     from dray.cli.context import Context
     from dray.cli.settings import CliSettings
 
-    if not hasattr(given, "settings"):  # daemons keep their own GC settings
+    if not hasattr(args, "settings"):  # daemons keep their own GC settings
         gc.set_threshold(GC_THRESHOLD)
-    settings = CliSettings.load(vars(given), environment)
+    settings = CliSettings.load(vars(args), environment)
     try:
-        status: int = module.run(given, Context(settings, sys.stdout, sys.stderr))
+        status: int = module.run(args, Context(settings, sys.stdout, sys.stderr))
     except ModuleNotFoundError as error:
         from dray.cli.daemons import explain_missing_dependency
 
@@ -193,33 +195,33 @@ def _expand_aliases(arguments: Sequence[str]) -> list[str]:
 
 def _move_flags_after_verb(arguments: list[str]) -> list[str]:
     """Move flags that `docker compose` accepts before its verb to after the verb."""
-    at = 0
-    own: list[str] = []
+    index = 0
+    global_flags: list[str] = []
     moved: list[str] = []
-    while at < len(arguments):
-        name, equals, _ = arguments[at].partition("=")
+    while index < len(arguments):
+        name, equals, _ = arguments[index].partition("=")
         if name not in BEFORE_VERB and name not in GLOBAL_FLAGS:
             break
         count = 2 if GLOBAL_FLAGS.get(name, True) and not equals else 1
-        first, *value = arguments[at : at + count]
+        first, *value = arguments[index : index + count]
         if name in GLOBAL_FLAGS:
-            own += [first, *value]
+            global_flags += [first, *value]
         else:  # after some verbs, -f means --follow
             moved += [f"--file{first[2:]}" if name == "-f" else first, *value]
-        at += count
-    if moved and at >= len(arguments):
+        index += count
+    if moved and index >= len(arguments):
         raise UsageError(f"no command after {' '.join(arguments)}", hint="see `dray --help`")
-    verb, rest = arguments[at : at + 1], arguments[at + 1 :]
+    verb, rest = arguments[index : index + 1], arguments[index + 1 :]
     if verb and verb[0].startswith("-") and verb[0] not in {"-h", "--help"}:
-        _refuse_unknown_arguments("", verb)
+        _raise_unknown_arguments("", verb)
     if verb == ["convert"]:  # as Compose called it
         verb = ["config"]
     if verb in (["ls"], ["version"]):  # as in Compose, these ignore project flags
         moved = []
-    return [*own, *verb, *moved, *rest]
+    return [*global_flags, *verb, *moved, *rest]
 
 
-def _refuse_unknown_arguments(verb: str, unknown: Sequence[str]) -> NoReturn:
+def _raise_unknown_arguments(verb: str, unknown: Sequence[str]) -> NoReturn:
     from dray.cli.command_line.compose_flags import hint_for
 
     raise UsageError(f"unrecognized arguments: {' '.join(unknown)}", hint=hint_for(verb, unknown))
@@ -236,7 +238,7 @@ def _report_error(text: str, status: ExitCode) -> ExitCode:
     return status
 
 
-def _discard_output(status: ExitCode) -> ExitCode:
+def _discard_buffered_stdout(status: ExitCode) -> ExitCode:
     """Discard buffered output, which the interpreter would fail to flush at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     return status
@@ -246,7 +248,7 @@ def _module(verb: str) -> ModuleType:
     return importlib.import_module(f"dray.cli.commands.{verb.replace('-', '_')}")
 
 
-class _Formatter(argparse.HelpFormatter):
+class _ParagraphHelpFormatter(argparse.HelpFormatter):
     """Keeps the paragraphs of a description, which argparse would join."""
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
@@ -254,14 +256,14 @@ class _Formatter(argparse.HelpFormatter):
         return "\n\n".join(fill(paragraph, width, indent) for paragraph in text.split("\n\n"))
 
 
-def _help(prog: str) -> argparse.HelpFormatter:
+def _make_help_formatter(prog: str) -> argparse.HelpFormatter:
     """Return a formatter as wide as the terminal; argparse's default imports `shutil`."""
     try:
         columns = os.get_terminal_size(sys.stdout.fileno()).columns
     except (OSError, ValueError):
         columns = HELP_COLUMNS_DEFAULT
     columns = min(max(columns, HELP_COLUMNS_MIN), HELP_COLUMNS_MAX)
-    return _Formatter(prog, width=columns - 2, max_help_position=columns // 3)
+    return _ParagraphHelpFormatter(prog, width=columns - 2, max_help_position=columns // 3)
 
 
 class _Parser(argparse.ArgumentParser):
@@ -279,7 +281,7 @@ class _Parser(argparse.ArgumentParser):
     actions: Any = None
 
     def __init__(self, **options: Any) -> None:
-        super().__init__(allow_abbrev=False, formatter_class=_help, **options)
+        super().__init__(allow_abbrev=False, formatter_class=_make_help_formatter, **options)
 
     def add_subparsers(self, **options: Any) -> Any:
         """Add subparsers, and remember them in `actions`."""
@@ -294,26 +296,30 @@ class _Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Raise a `UsageError` instead of exiting."""
-        before, _, wrong = message.partition("argument COMMAND: invalid choice: ")
-        if wrong and not before:
+        before, _, unknown_verb = message.partition("argument COMMAND: invalid choice: ")
+        if unknown_verb and not before:
             self._refuse_command(
-                re.split(r", maybe you meant | \(choose from ", wrong)[0].strip("'")
+                re.split(r", maybe you meant | \(choose from ", unknown_verb)[0].strip("'")
             )
         raise UsageError(message, hint=f"see `{self.prog} --help`")
 
-    def _refuse_command(self, wrong: str) -> NoReturn:
+    def _refuse_command(self, unknown_verb: str) -> NoReturn:
         import difflib  # only here: it costs 5 ms
 
         from dray.cli.command_line.equivalents import suggest_equivalent
 
-        behind = self.words[self.words.index(wrong) + 1 :] if wrong in self.words else ()
-        named, hint = suggest_equivalent(wrong, behind)
+        following = (
+            self.words[self.words.index(unknown_verb) + 1 :] if unknown_verb in self.words else ()
+        )
+        named, hint = suggest_equivalent(unknown_verb, following)
         if hint:
             raise UsageError(f"there is no command {named!r}", hint=hint)
 
-        alike = difflib.get_close_matches(wrong, VERBS, n=2)
-        meant = f"did you mean {' or '.join(alike)}? " if alike else ""
-        raise UsageError(f"there is no command {wrong!r}", hint=f"{meant}see `{self.prog} --help`")
+        similar = difflib.get_close_matches(unknown_verb, VERBS, n=2)
+        suggestion = f"did you mean {' or '.join(similar)}? " if similar else ""
+        raise UsageError(
+            f"there is no command {unknown_verb!r}", hint=f"{suggestion}see `{self.prog} --help`"
+        )
 
 
 class _VerbParser(_Parser):
@@ -326,7 +332,7 @@ class _VerbParser(_Parser):
         if self.verb:
             module, self.verb = _module(self.verb), ""
             self.description = module.__doc__
-            _add_common(self)
+            _add_global_flags(self)
             module.add_arguments(self)
         return super().parse_known_args(args, namespace)
 
@@ -338,7 +344,7 @@ class _VerbParser(_Parser):
         return f"{super().format_help()}\n{HEADING}\n{examples}"
 
 
-class _ProgramParser(_Parser):
+class _TopLevelParser(_Parser):
     """The parser of `dray`. It makes parsers only for the verbs named: all of them take 20 ms."""
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
@@ -355,7 +361,7 @@ class _ProgramParser(_Parser):
             description="Run Compose projects on a cluster.",
             epilog="`dray COMMAND --help` shows a command's options and examples.",
         )
-        _add_common(parser)
+        _add_global_flags(parser)
         for title, verbs in GROUPS.items():
             group = parser.add_argument_group(f"{title.lower()} commands")
             for verb, summary in verbs.items():
@@ -364,8 +370,8 @@ class _ProgramParser(_Parser):
 
 
 def _parser() -> _Parser:
-    parser = _ProgramParser(prog="dray")
-    _add_common(parser)
+    parser = _TopLevelParser(prog="dray")
+    _add_global_flags(parser)
     parser.set_defaults(verb=None)
     parser.add_subparsers(metavar="COMMAND", dest="verb", parser_class=_VerbParser)
     return parser
@@ -390,12 +396,12 @@ def _build_full_parser(verb: str) -> _VerbParser:
     """Return the parser of a verb with all of its arguments."""
     parser = _VerbParser(prog=f"dray {verb}")
     module = _module(verb)
-    _add_common(parser)
+    _add_global_flags(parser)
     module.add_arguments(parser)
     return parser
 
 
-def _add_common(parser: argparse.ArgumentParser) -> None:
+def _add_global_flags(parser: argparse.ArgumentParser) -> None:
     """Add the global flags, which are accepted before and after the verb."""
     parser.add_argument(
         "--host",

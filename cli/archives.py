@@ -31,9 +31,9 @@ CHUNK_BYTES: Final = 65_536
 QUEUED_CHUNKS_MAX: Final = 16  # packed ahead of the network
 HEADER_BYTES_MAX: Final = 1_048_576  # of one entry's headers, with long names and attributes
 LINKS_MAX: Final = 40  # symbolic links in a row, as Linux limits them
-_PERMISSIONS: Final = 0o777  # drops the setuid, setgid and sticky bits
+_PERMISSION_BITS_MASK: Final = 0o777  # drops the setuid, setgid and sticky bits
 
-_Queue: TypeAlias = "Queue[bytes | BaseException | None]"
+_ChunkQueue: TypeAlias = "Queue[bytes | BaseException | None]"
 
 
 async def copy_out(client: Client, options: CopyOptions, place: Path) -> tuple[int, Path]:
@@ -43,8 +43,8 @@ async def copy_out(client: Client, options: CopyOptions, place: Path) -> tuple[i
         The bytes of its files, and where they are.
     """
     with tempfile.TemporaryFile() as spool:
-        async for piece in client.copy_from_task(options):
-            await asyncio.to_thread(spool.write, piece)
+        async for chunk in client.copy_from_task(options):
+            await asyncio.to_thread(spool.write, chunk)
         spool.seek(0)
         name = ""
         if options.follow_links and await asyncio.to_thread(place.is_dir):
@@ -105,18 +105,18 @@ async def _resolve_destination(
     path = options.path
     if path.endswith("/"):
         return path, name
-    existing = await _stat(client, options, path, follow_links=True)
+    existing = await _stat_remote_path(client, options, path, follow_links=True)
     if existing is not None and existing.isdir():
         return path, name
     if existing is not None and is_directory:
         raise FailedPrecondition(
             f"cannot replace the file {path} with a directory", hint="choose another name"
         )
-    path = await _resolve_link(client, options, existing)
+    path = await _resolve_remote_symlink(client, options, existing)
     return posixpath.dirname(path) or "/", posixpath.basename(path)
 
 
-async def _resolve_link(
+async def _resolve_remote_symlink(
     client: Client, options: CopyOptions, target: tarfile.TarInfo | None
 ) -> str:
     """Return the path that a copy writes: a symbolic link stays, and its target is replaced.
@@ -128,7 +128,7 @@ async def _resolve_link(
     """
     path = options.path
     for _ in range(LINKS_MAX):
-        entry = await _stat(client, options, path, follow_links=False)
+        entry = await _stat_remote_path(client, options, path, follow_links=False)
         if entry is not None and entry.issym():
             path = posixpath.normpath(posixpath.join(posixpath.dirname(path), entry.linkname))
         elif path == options.path or (entry and target and entry.get_info() == target.get_info()):
@@ -141,7 +141,7 @@ async def _resolve_link(
     )
 
 
-async def _stat(
+async def _stat_remote_path(
     client: Client, options: CopyOptions, path: str, *, follow_links: bool
 ) -> tarfile.TarInfo | None:
     """Return the first entry of a path's archive; None: the path does not exist.
@@ -151,9 +151,9 @@ async def _stat(
     head = b""
     wanted = dataclasses.replace(options, path=path, follow_links=follow_links)
     try:
-        async with contextlib.aclosing(client.copy_from_task(wanted)) as pieces:
-            async for piece in pieces:
-                head += piece
+        async with contextlib.aclosing(client.copy_from_task(wanted)) as chunks:
+            async for chunk in chunks:
+                head += chunk
                 with (
                     contextlib.suppress(tarfile.TarError),  # the headers are not complete yet
                     tarfile.open(fileobj=io.BytesIO(head), mode="r:") as archive,
@@ -183,11 +183,11 @@ class _QueueWriter(io.RawIOBase):
         return True
 
     def write(self, data: object) -> int:
-        piece = bytes(data)  # type: ignore[call-overload]
+        chunk = bytes(data)  # type: ignore[call-overload]
         if self._is_cancelled.is_set():
             raise BrokenPipeError
-        self._queue.put(piece)
-        return len(piece)
+        self._queue.put(chunk)
+        return len(chunk)
 
 
 class TarStream:
@@ -206,8 +206,8 @@ class TarStream:
             follow_links: Pack what symbolic links point at.
         """
         self.content_bytes = 0
-        self._resolve_source = source
-        self._entry = entry
+        self._source_path = source
+        self._entry_name = entry
         self._follow_links = follow_links
 
     async def pieces(self) -> AsyncIterator[bytes]:
@@ -216,33 +216,35 @@ class TarStream:
         Raises:
             OSError: It cannot be read.
         """
-        queue: _Queue = Queue(maxsize=QUEUED_CHUNKS_MAX)
-        is_over = threading.Event()
-        packing = asyncio.create_task(asyncio.to_thread(self._pack, queue, is_over), name="packing")
+        queue: _ChunkQueue = Queue(maxsize=QUEUED_CHUNKS_MAX)
+        is_cancelled = threading.Event()
+        packing = asyncio.create_task(
+            asyncio.to_thread(self._pack, queue, is_cancelled), name="packing"
+        )
         try:
-            while (piece := await asyncio.to_thread(queue.get)) is not None:
-                if isinstance(piece, BaseException):
-                    raise piece
-                yield piece
+            while (chunk := await asyncio.to_thread(queue.get)) is not None:
+                if isinstance(chunk, BaseException):
+                    raise chunk
+                yield chunk
         finally:
-            is_over.set()
+            is_cancelled.set()
             while not packing.done():
                 while not queue.empty():
                     queue.get_nowait()
                 await asyncio.wait({packing}, timeout=0.05)
 
-    def _pack(self, queue: _Queue, is_over: threading.Event) -> None:
+    def _pack(self, queue: _ChunkQueue, is_cancelled: threading.Event) -> None:
         try:
             with (
-                io.BufferedWriter(_QueueWriter(queue, is_over), CHUNK_BYTES) as file,
+                io.BufferedWriter(_QueueWriter(queue, is_cancelled), CHUNK_BYTES) as file,
                 tarfile.open(fileobj=file, mode="w|", dereference=self._follow_links) as archive,
             ):
-                archive.add(self._resolve_source, self._entry, filter=self._count)
+                archive.add(self._source_path, self._entry_name, filter=self._count_content_bytes)
             queue.put(None)
         except (OSError, tarfile.TarError) as error:
             queue.put(error)
 
-    def _count(self, member: tarfile.TarInfo) -> tarfile.TarInfo:
+    def _count_content_bytes(self, member: tarfile.TarInfo) -> tarfile.TarInfo:
         self.content_bytes += member.size if member.isfile() else 0
         return member
 
@@ -271,20 +273,20 @@ def unpack(file: IO[bytes], place: Path, *, keep_owner: bool, name: str = "") ->
         if not directory.is_dir():
             raise UsageError(f"there is no folder {directory} here")
         for member in members:
-            member.name = _rename_root(member.name, top, name)
+            member.name = _rename_top_directory(member.name, top, name)
             if member.islnk():
-                member.linkname = _rename_root(member.linkname, top, name)
+                member.linkname = _rename_top_directory(member.linkname, top, name)
             if not keep_owner:
                 member.uid, member.gid = os.getuid(), os.getgid()
                 member.uname = member.gname = ""
-                member.mode &= _PERMISSIONS
-            _check_kind(member, directory / member.name)
+                member.mode &= _PERMISSION_BITS_MASK
+            _check_same_file_type(member, directory / member.name)
         for member in members:
-            _extract(archive, member, directory)
+            _extract_member(archive, member, directory)
     return sum(member.size for member in members if member.isfile())
 
 
-def _check_kind(member: tarfile.TarInfo, path: Path) -> None:
+def _check_same_file_type(member: tarfile.TarInfo, path: Path) -> None:
     """Refuse an entry that would replace a directory with a file, or the reverse."""
     if not os.path.lexists(path):
         return
@@ -298,7 +300,7 @@ def _check_kind(member: tarfile.TarInfo, path: Path) -> None:
         )
 
 
-def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, directory: Path) -> None:
+def _extract_member(archive: tarfile.TarFile, member: tarfile.TarInfo, directory: Path) -> None:
     """Extract one entry below a directory, skipping devices and other special files.
 
     This does not rely on tarfile's extraction filters, which Debian 12's Python 3.11.2 lacks.
@@ -323,7 +325,7 @@ def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, directory: Path)
     if hasattr(tarfile, "fully_trusted_filter"):
         options["filter"] = "fully_trusted"
     if member.isdir():
-        _check_kind(member, path)  # an earlier entry may have put a link there
+        _check_same_file_type(member, path)  # an earlier entry may have put a link there
     if member.isdir() or not os.path.lexists(path):
         archive.extract(member, directory, **options)
         return
@@ -338,5 +340,5 @@ def _extract(archive: tarfile.TarFile, member: tarfile.TarInfo, directory: Path)
         partial.unlink(missing_ok=True)
 
 
-def _rename_root(path: str, top: str, name: str) -> str:
+def _rename_top_directory(path: str, top: str, name: str) -> str:
     return name + path.removeprefix(top) if path.split("/")[0] == top else path

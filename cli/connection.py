@@ -107,10 +107,10 @@ async def _diagnose_connection(saved: SavedContext, host: HostPort, tls: Tls) ->
 
     hint = f"log in again, with a token from an admin: `dray login {host}`"
     try:
-        met = await asyncio.to_thread(probe_scheduler, host, tls)
+        result = await asyncio.to_thread(probe_scheduler, host, tls)
     except Unavailable:
         return  # the original error already says so
-    match met:
+    match result:
         case ProbeResult.OTHERS:
             raise FailedPrecondition(
                 f"{host} belongs to another cluster than the context {saved.name}", hint=hint
@@ -129,16 +129,16 @@ def ask(context: Context, question: Callable[[Client], Awaitable[T]]) -> T:
     Raises:
         DrayError: The call was refused, or no scheduler responded.
     """
-    answers: list[T] = []  # not the task's result: `asyncio.run` takes the `repr` of that
+    responses: list[T] = []  # not the task's result: `asyncio.run` takes the `repr` of that
 
     async def run() -> None:
         async with connected(context) as client:
-            answers.append(await question(client))
+            responses.append(await question(client))
 
     asyncio.run(run())
-    (answer,) = answers
-    print_warnings(context, getattr(answer, "header", None))
-    return answer
+    (response,) = responses
+    print_warnings(context, getattr(response, "header", None))
+    return response
 
 
 def print_warnings(context: Context, header: ResponseHeader | None) -> None:

@@ -34,14 +34,16 @@ class FollowedRun:
         self._client = client
         self._context = context
         self._project = project
-        self._name = name
-        self._positions = LogPositions()
-        self._printers = {
+        self._run_name = name
+        self._log_positions = LogPositions()
+        self._formatters_by_stream = {
             stream: LinePrinter(has_prefix=False, has_time=False, is_color=False)
             for stream in LogStream
         }
-        self._shown_ns: dict[tuple[TaskId, int], int] = {}  # time of each attempt's last line
-        self._has_lines = asyncio.Event()
+        self._last_printed_ns_by_attempt: dict[
+            tuple[TaskId, int], int
+        ] = {}  # time of each attempt's last line
+        self._line_printed = asyncio.Event()
         self.is_silent = True
         """Whether it has written nothing yet."""
 
@@ -51,41 +53,41 @@ class FollowedRun:
         Raises:
             DrayError: It was refused.
         """
-        showing = asyncio.create_task(self._follow(), name="output of the run")
+        showing = asyncio.create_task(self._follow_logs(), name="output of the run")
         try:
-            await self._watch()
-            await self._catch_up()
+            await self._wait_for_state_or_end()
+            await self._wait_for_last_lines()
         finally:
             showing.cancel()
             await asyncio.wait({showing})
-        rest = self._positions.rest_of(LogQuery(self._project, (self._name,)), 0.0)
+        rest = self._log_positions.rest_of(LogQuery(self._project, (self._run_name,)), 0.0)
         try:
             async for reply in self._client.stream_logs(rest):
-                self._show(reply.lines)
+                self._print_lines(reply.lines)
                 for notice in reply.notices:
                     if notice.node_id is not None:
                         self._context.warn(notice.message)
         except DrayError as error:  # the exit code matters more
             self._context.warn(f"the last lines may be missing: {error}")
 
-    async def _catch_up(self) -> None:
+    async def _wait_for_last_lines(self) -> None:
         """Wait until the stream has brought the last lines: the node keeps only the end of them."""
-        query = LogQuery(self._project, (self._name,), tail=1)
+        query = LogQuery(self._project, (self._run_name,), tail=1)
         with contextlib.suppress(DrayError, TimeoutError):  # the caller asks for the rest
             last = [line async for reply in self._client.stream_logs(query) for line in reply.lines]
-            while not self.is_silent and not all(map(self._has_shown, last)):
-                self._has_lines.clear()
+            while not self.is_silent and not all(map(self._has_printed, last)):
+                self._line_printed.clear()
                 async with asyncio.timeout(STALL_TIMEOUT_S):
-                    await self._has_lines.wait()
+                    await self._line_printed.wait()
 
-    def _has_shown(self, line: LogLine) -> bool:
-        return self._shown_ns.get((line.task_id, line.attempt), 0) >= line.unix_ns
+    def _has_printed(self, line: LogLine) -> bool:
+        return self._last_printed_ns_by_attempt.get((line.task_id, line.attempt), 0) >= line.unix_ns
 
     async def wait_until_running(self) -> bool:
         """Wait until its container runs; return False if the run is over before that."""
-        return await self._watch(SlotState.RUNNING)
+        return await self._wait_for_state_or_end(SlotState.RUNNING)
 
-    async def _watch(self, awaited: SlotState | None = None) -> bool:
+    async def _wait_for_state_or_end(self, awaited: SlotState | None = None) -> bool:
         """Wait for a state or the end of the run, showing meanwhile why it has not started."""
         kinds = (WatchKind.SERVICE, WatchKind.TASK)
         exists = False
@@ -96,37 +98,39 @@ class FollowedRun:
                 exists = exists and not reply.is_reset
                 for change in reply.changes:
                     service, task = change.service, change.task
-                    if service is not None and service.record.spec.name == self._name:
+                    if service is not None and service.record.spec.name == self._run_name:
                         exists = not change.is_deleted
                         if change.is_deleted:
                             return False
-                    if task is None or task.slot.service != self._name:
+                    if task is None or task.slot.service != self._run_name:
                         continue
                     if task.state is awaited:
                         return True
                     if task.state in _WAITING_STATES and task.reason:
-                        status.show(f"{self._name}: {task.reason}")
+                        status.show(f"{self._run_name}: {task.reason}")
                 if reply.is_complete and not exists:
                     return False
         return False
 
-    async def _follow(self) -> None:
-        query = LogQuery(self._project, (self._name,), follow=True)
+    async def _follow_logs(self) -> None:
+        query = LogQuery(self._project, (self._run_name,), follow=True)
         while True:
             try:
-                async for reply in self._client.stream_logs(self._positions.rest_of(query, 0.0)):
-                    self._show(reply.lines)
+                async for reply in self._client.stream_logs(
+                    self._log_positions.rest_of(query, 0.0)
+                ):
+                    self._print_lines(reply.lines)
             except DrayError:  # the lines come when it is back, or at the end
                 await self._client.clock.sleep(RETRY_INTERVAL_S)
 
-    def _show(self, lines: Iterable[LogLine]) -> None:
+    def _print_lines(self, lines: Iterable[LogLine]) -> None:
         for line in lines:
-            self._positions.note((line,))
-            self._shown_ns[line.task_id, line.attempt] = line.unix_ns
-            self._has_lines.set()
+            self._log_positions.note((line,))
+            self._last_printed_ns_by_attempt[line.task_id, line.attempt] = line.unix_ns
+            self._line_printed.set()
             self.is_silent = False
             file = self._context.err if line.stream is LogStream.STDERR else self._context.out
-            file.write(self._printers[line.stream or LogStream.STDOUT].text(line))
+            file.write(self._formatters_by_stream[line.stream or LogStream.STDOUT].text(line))
         self._context.out.flush()
         self._context.err.flush()
 
@@ -139,7 +143,7 @@ class FollowedRun:
         jobs = (await self._client.list_jobs(self._project, [service])).jobs
         runs: list[Run] = [run for job in jobs for run in job.runs if run.number == number]
         if not runs or runs[0].exit_code is None:
-            raise FailedPrecondition(f"how {self._name} ended is no longer known")
+            raise FailedPrecondition(f"how {self._run_name} ended is no longer known")
         if runs[0].reason and not runs[0].started_unix_s:
-            self._context.warn(f"{self._name} did not start: {runs[0].reason}")
+            self._context.warn(f"{self._run_name} did not start: {runs[0].reason}")
         return runs[0].exit_code

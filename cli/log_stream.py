@@ -10,7 +10,7 @@ from dray.views import LogPositions, LogQuery, StreamLogsResponse
 
 __all__ = ["log_replies"]
 
-AGAIN_S = 1.0  # after a scheduler was lost
+RETRY_INTERVAL_S = 1.0  # after a scheduler was lost
 
 
 async def log_replies(
@@ -26,20 +26,20 @@ async def log_replies(
         DrayError: It was refused, or the cluster was never reached.
     """
     clock, positions = SystemClock(), LogPositions()
-    started_s, rest, has_answered, has_begun = clock.unix_s(), query, False, False
+    started_s, remaining_query, has_responded, has_lines = clock.unix_s(), query, False, False
     while True:
         try:
-            async for reply in stream(rest):
-                has_answered = True
+            async for reply in stream(remaining_query):
+                has_responded = True
                 positions.note(reply.lines)
-                has_begun |= bool(reply.lines)
+                has_lines |= bool(reply.lines)
                 yield reply
             return
         except DrayError as error:
             # Once the cluster has responded, retry indefinitely.
-            is_outage = has_answered and isinstance(error, Unavailable)
+            is_outage = has_responded and isinstance(error, Unavailable)
             if not query.follow or not (error.retryable or is_outage):
                 raise
-        if has_begun or query.tail == 0:  # else the last lines are still to come
-            rest = positions.rest_of(query, started_s)
-        await clock.sleep(AGAIN_S)
+        if has_lines or query.tail == 0:  # else the last lines are still to come
+            remaining_query = positions.rest_of(query, started_s)
+        await clock.sleep(RETRY_INTERVAL_S)

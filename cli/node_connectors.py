@@ -35,7 +35,7 @@ class Machine:
             context: The command's context, which is root's.
             found: The daemon's settings.
         """
-        self._disk = Disk(found.data_dir)
+        self._node_storage = Disk(found.data_dir)
         files = found.tls_files
         self._context = context
         self._node_settings = replace(
@@ -66,9 +66,9 @@ class Machine:
                 or root_settings.hosts != DEFAULT_HOSTS
             ):
                 return replace(self._context, settings=root_settings)
-        config = self._disk.read_config()  # schedulers come and go
-        known = config.schedulers if config else ()
-        hosts = tuple(dict.fromkeys((*self._node_settings.hosts, *known)))
+        config = self._node_storage.read_config()  # schedulers come and go
+        schedulers = config.schedulers if config else ()
+        hosts = tuple(dict.fromkeys((*self._node_settings.hosts, *schedulers)))
         return replace(self._context, settings=replace(self._node_settings, hosts=hosts))
 
     def connector(self, task: TaskId | None) -> ContextConnector:

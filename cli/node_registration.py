@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 __all__ = ["ClusterNode", "Node", "open_cluster_node"]
 
-_HAS_CONTAINER: Final = frozenset(
+_STATES_WITH_CONTAINER: Final = frozenset(
     {SlotState.STARTING, SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.STOPPING}
 )
 
@@ -77,7 +77,7 @@ class ClusterNode:
             return [
                 f"{task.slot.project}/{task.slot.service}"
                 for task in tasks
-                if task.state in _HAS_CONTAINER
+                if task.state in _STATES_WITH_CONTAINER
             ]
         return ()
 
@@ -93,13 +93,13 @@ async def open_cluster_node(context: Context, node: Node) -> AsyncIterator[Clust
 
     The daemon's credentials are tried first, then the user's.
     """
-    for settings in _candidate_settings(context.settings, node) if node.node_id else ():
+    for settings in _connection_settings_to_try(context.settings, node) if node.node_id else ():
         async with contextlib.AsyncExitStack() as stack:
             try:
                 client = await stack.enter_async_context(
                     connected(replace(context, settings=settings))
                 )
-                is_ours = await _may_change(client, node)
+                is_ours = await _is_permitted_to_drain(client, node)
             except (DrayError, OSError):
                 continue
             if is_ours:
@@ -108,7 +108,7 @@ async def open_cluster_node(context: Context, node: Node) -> AsyncIterator[Clust
     yield None
 
 
-def _candidate_settings(user_settings: CliSettings, node: Node) -> Iterator[CliSettings]:
+def _connection_settings_to_try(user_settings: CliSettings, node: Node) -> Iterator[CliSettings]:
     tls = node.tls
     yield replace(
         user_settings,
@@ -123,7 +123,7 @@ def _candidate_settings(user_settings: CliSettings, node: Node) -> Iterator[CliS
     yield user_settings
 
 
-async def _may_change(client: Client, node: Node) -> bool:
+async def _is_permitted_to_drain(client: Client, node: Node) -> bool:
     """Return whether this is the node's cluster, and it would let us drain the node.
 
     Raises:

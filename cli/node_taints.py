@@ -40,13 +40,13 @@ def run_taint(args: argparse.Namespace, context: Context) -> ExitCode:
         print(f"node {name}: no change", file=context.out)
         return ExitCode.CONVERGED
     evictions = ask(context, lambda client: _predict_evictions(client, node, wanted, added))
-    intolerant = ask(context, lambda client: _list_intolerant_slots(client, name, added))
+    intolerant = ask(context, lambda client: _list_slots_without_toleration(client, name, added))
     if evictions:
         count = pluralize(len(evictions), "task")
         print(f"node {name} has {count} without a toleration:", file=context.out)
         print(*(f"  {line}" for line in evictions), sep="\n", file=context.out, flush=True)
         if not args.dry_run and not args.yes:
-            _confirm(context, f"Evict {count} from {name}?")
+            _require_confirmation(context, f"Evict {count} from {name}?")
     if not args.dry_run:
         ask(context, lambda client: _write_taints(client, node, wanted, is_dry_run=False))
     for verb, taints in (("removed", removed), ("set", added)):
@@ -61,7 +61,7 @@ def run_taint(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _confirm(context: Context, question: str) -> None:
+def _require_confirmation(context: Context, question: str) -> None:
     if not sys.stdin.isatty():
         raise UsageError(
             "nothing was changed: evicting tasks needs confirmation, and this is not a terminal",
@@ -91,10 +91,12 @@ async def _predict_evictions(
     evicting = [taint for taint in added if taint.effect is TaintEffect.NO_EXECUTE]
     name = node.record.name
     plan = None if preview.header.is_observed is False else preview.actions
-    return describe_evictions(name, await _list_intolerant_slots(client, name, evicting), plan)
+    return describe_evictions(
+        name, await _list_slots_without_toleration(client, name, evicting), plan
+    )
 
 
-async def _list_intolerant_slots(
+async def _list_slots_without_toleration(
     client: Client, node: str, taints: Sequence[Taint]
 ) -> list[SlotKey]:
     """Return the slots on a node whose service does not tolerate all of the taints.
@@ -109,13 +111,13 @@ async def _list_intolerant_slots(
     }
     intolerant = set()
     for key in {slot.service_key for slot in slots}:
-        for spec in await _fetch_live_specs(client, key):
+        for spec in await _fetch_specs_in_use(client, key):
             if not all(taint.is_tolerated(spec.dray.tolerations) for taint in taints):
                 intolerant.add(key)
     return sorted(slot for slot in slots if slot.service_key in intolerant)
 
 
-async def _fetch_live_specs(client: Client, key: ServiceKey) -> list[ServiceSpec]:
+async def _fetch_specs_in_use(client: Client, key: ServiceKey) -> list[ServiceSpec]:
     """Return a service's newest spec; unless its last update completed, also the previous one."""
     services = []
     with contextlib.suppress(NotFound):  # the service is being removed

@@ -32,8 +32,8 @@ __all__ = ["CliSettings", "OutputFormat"]
 
 DEFAULT_HOSTS: Final = (HostPort("127.0.0.1", API_PORT),)
 CONFIG_BYTES_MAX: Final = 1_048_576
-_TRUE: Final = frozenset({"1", "true", "yes", "on"})
-_FALSE: Final = frozenset({"0", "false", "no", "off", ""})
+_TRUE_WORDS: Final = frozenset({"1", "true", "yes", "on"})
+_FALSE_WORDS: Final = frozenset({"0", "false", "no", "off", ""})
 
 # Setting, and the variable that sets it.
 _VARIABLES: Final[Mapping[str, str]] = {
@@ -45,7 +45,7 @@ _VARIABLES: Final[Mapping[str, str]] = {
     "tls_key": "DRAY_TLS_KEY",
     "tls_ca": "DRAY_TLS_CA",
 }
-_TLS: Final = ("tls_cert", "tls_key", "tls_ca")
+_TLS_SETTING_NAMES: Final = ("tls_cert", "tls_key", "tls_ca")
 _IN_FILE: Final = _VARIABLES.keys() - {"context"}  # the current context is named in a separate file
 
 
@@ -122,47 +122,51 @@ class CliSettings:
         from_flags = {
             name: (flags[name], f"--{name}") for name in _VARIABLES if flags.get(name) is not None
         }
-        saved, problem = _context(from_flags, from_environment, Contexts(config_directory(environ)))
+        saved, problem = _select_saved_context(
+            from_flags, from_environment, Contexts(config_directory(environ))
+        )
         if saved is not None:
-            from_context = _context_values(saved)
+            from_context = _settings_from_context(saved)
             from_environment = (
                 from_environment | from_context
                 if "context" in from_flags
                 else from_context | from_environment
             )
-        values = _file_values(environ) | from_environment | from_flags
+        values = _read_config_file(environ) | from_environment | from_flags
         is_color = not (environ.get("NO_COLOR") or flags.get("no_color"))
         settings = _validate_settings(values, environ, is_color=is_color)
         return replace(settings, context=saved, problem=problem)
 
 
-def _context(
-    asked: Mapping[str, tuple[Any, str]], told: Mapping[str, tuple[Any, str]], contexts: Contexts
+def _select_saved_context(
+    from_flags: Mapping[str, tuple[Any, str]],
+    from_environment: Mapping[str, tuple[Any, str]],
+    contexts: Contexts,
 ) -> tuple[SavedContext | None, UsageError | None]:
     """Return the context that applies, or the error from reading it; neither if none applies.
 
     Args:
-        asked: The values of the flags.
-        told: The values of the environment variables.
+        from_flags: The values of the flags.
+        from_environment: The values of the environment variables.
         contexts: The user's saved contexts.
     """
-    name = asked.get("context")
-    if name is None and any(name in told for name in _TLS):
+    name = from_flags.get("context")
+    if name is None and any(name in from_environment for name in _TLS_SETTING_NAMES):
         return None, None
-    host = None if name else asked.get("host") or told.get("host")
-    chosen = str((name or told.get("context") or (contexts.in_use(), ""))[0])
+    host = None if name else from_flags.get("host") or from_environment.get("host")
+    chosen = str((name or from_environment.get("context") or (contexts.in_use(), ""))[0])
     if not chosen:
         return None, None
     try:
         saved = contexts.read(chosen)
     except UsageError as error:
         return None, None if host else error
-    if host and not set(_hosts(host)) & set(saved.hosts):
+    if host and not set(_parse_hosts(host)) & set(saved.hosts):
         return None, None
     return saved, None
 
 
-def _context_values(saved: SavedContext) -> dict[str, tuple[Any, str]]:
+def _settings_from_context(saved: SavedContext) -> dict[str, tuple[Any, str]]:
     source = str(saved.folder)
     return {
         "host": ([str(host) for host in saved.hosts], source),
@@ -175,7 +179,7 @@ def _context_values(saved: SavedContext) -> dict[str, tuple[Any, str]]:
 def _validate_settings(
     values: Mapping[str, tuple[Any, str]], environ: Mapping[str, str], *, is_color: bool
 ) -> CliSettings:
-    files = {name: _path(values.get(name)) for name in _TLS}
+    files = {name: _parse_path(values.get(name)) for name in _TLS_SETTING_NAMES}
     if any(files.values()) and not all(files.values()):
         missing = ", ".join(name for name, path in files.items() if path is None)
         raise UsageError(
@@ -183,10 +187,10 @@ def _validate_settings(
             hint="set DRAY_TLS_CERT, DRAY_TLS_KEY and DRAY_TLS_CA",
         )
     return CliSettings(
-        hosts=_hosts(values.get("host")),
-        output_format=_format(values.get("format")),
+        hosts=_parse_hosts(values.get("host")),
+        output_format=_parse_output_format(values.get("format")),
         is_color=is_color,
-        insecure=_switch("insecure", values.get("insecure")),
+        insecure=_parse_boolean("insecure", values.get("insecure")),
         tls_cert=files["tls_cert"],
         tls_key=files["tls_key"],
         tls_ca=files["tls_ca"],
@@ -194,7 +198,7 @@ def _validate_settings(
     )
 
 
-def _hosts(given: tuple[Any, str] | None) -> tuple[HostPort, ...]:
+def _parse_hosts(given: tuple[Any, str] | None) -> tuple[HostPort, ...]:
     if given is None:
         return DEFAULT_HOSTS
     value, source = given
@@ -205,7 +209,7 @@ def _hosts(given: tuple[Any, str] | None) -> tuple[HostPort, ...]:
         raise UsageError(f"{source}: {error.message}", hint=error.hint) from error
 
 
-def _format(given: tuple[Any, str] | None) -> OutputFormat | None:
+def _parse_output_format(given: tuple[Any, str] | None) -> OutputFormat | None:
     if given is None:
         return None
     value, source = given
@@ -218,21 +222,21 @@ def _format(given: tuple[Any, str] | None) -> OutputFormat | None:
         ) from None
 
 
-def _switch(name: str, given: tuple[Any, str] | None) -> bool:
+def _parse_boolean(name: str, given: tuple[Any, str] | None) -> bool:
     if given is None or isinstance(given[0], bool):
         return given is not None and given[0]
     value, source = given
     text = str(value).lower()
-    if text not in _TRUE | _FALSE:
+    if text not in _TRUE_WORDS | _FALSE_WORDS:
         raise UsageError(f"{source}: {value!r} is neither true nor false", hint=f"{name}=true")
-    return text in _TRUE
+    return text in _TRUE_WORDS
 
 
-def _path(given: tuple[Any, str] | None) -> Path | None:
+def _parse_path(given: tuple[Any, str] | None) -> Path | None:
     return Path(str(given[0])).expanduser().absolute() if given and given[0] else None
 
 
-def _file_values(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
+def _read_config_file(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
     """Return the config file's values, each with the file's path; empty if there is no file."""
     path = Path(environ.get("DRAY_CONFIG") or config_directory(environ) / "cli.toml")
     try:
@@ -246,7 +250,7 @@ def _file_values(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
         raise UsageError(f"cannot read {path}: {error.strerror}") from error
     if len(content) > CONFIG_BYTES_MAX:
         raise UsageError(f"{path} is larger than {CONFIG_BYTES_MAX} bytes")
-    values = _parse_file(path, content)
+    values = _parse_config_file(path, content)
     unknown = sorted(values.keys() - _IN_FILE)
     if unknown:
         known = ", ".join(name for name in _VARIABLES if name in _IN_FILE)
@@ -254,7 +258,7 @@ def _file_values(environ: Mapping[str, str]) -> dict[str, tuple[Any, str]]:
     return {name: (value, str(path)) for name, value in values.items()}
 
 
-def _parse_file(path: Path, content: bytes) -> dict[str, Any]:
+def _parse_config_file(path: Path, content: bytes) -> dict[str, Any]:
     from dray.utils.toml_text import parse_toml
 
     try:

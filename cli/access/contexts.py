@@ -24,9 +24,9 @@ from dray.utils.atomic_files import write_file
 
 __all__ = ["Contexts", "check_name", "config_directory"]
 
-_BYTES_MAX: Final = 65_536
-_NAME: Final = re.compile(r"[A-Za-z0-9:][A-Za-z0-9._:@-]{0,127}", re.ASCII)
-_FILE: Final = "context.toml"
+_FILE_BYTES_MAX: Final = 65_536
+_CONTEXT_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9:][A-Za-z0-9._:@-]{0,127}", re.ASCII)
+_CONTEXT_FILE: Final = "context.toml"
 _PREVIOUS_CERT_FILE: Final = "previous.pem"  # the certificate before the last renewal
 
 
@@ -49,7 +49,7 @@ class Contexts:
         """Return the name of the context in use; empty: none is."""
         try:
             with self._current_file.open("rb") as file:
-                return file.read(_BYTES_MAX).decode("utf-8", "replace").strip()
+                return file.read(_FILE_BYTES_MAX).decode("utf-8", "replace").strip()
         except OSError:
             return ""
 
@@ -59,7 +59,7 @@ class Contexts:
             entries = os.listdir(self._contexts_directory)
         except OSError:
             return []
-        return sorted(name for name in entries if _NAME.fullmatch(name))
+        return sorted(name for name in entries if _CONTEXT_NAME_PATTERN.fullmatch(name))
 
     def read(self, name: str) -> SavedContext:
         """Return a context.
@@ -67,12 +67,12 @@ class Contexts:
         Raises:
             UsageError: There is none of this name, or its file is damaged.
         """
-        path = self._contexts_directory / name / _FILE
+        path = self._contexts_directory / name / _CONTEXT_FILE
         try:
-            if not _NAME.fullmatch(name):
+            if not _CONTEXT_NAME_PATTERN.fullmatch(name):
                 raise FileNotFoundError
             with path.open("rb") as file:
-                content = file.read(_BYTES_MAX)
+                content = file.read(_FILE_BYTES_MAX)
         except (FileNotFoundError, NotADirectoryError):
             raise UsageError(
                 f"there is no context {name!r}",
@@ -117,7 +117,7 @@ class Contexts:
             write_file(new_directory / "cert.pem", certificate)
             write_file(new_directory / "key.pem", private_key)
             write_file(new_directory / "ca.pem", authorities)
-            write_file(new_directory / _FILE, _serialize_context(saved))
+            write_file(new_directory / _CONTEXT_FILE, _serialize_context(saved))
             with contextlib.suppress(FileNotFoundError):
                 target.rename(Path(staging, "old"))
             new_directory.rename(target)
@@ -131,7 +131,7 @@ class Contexts:
                 write_file(saved.folder / _PREVIOUS_CERT_FILE, old)
         write_file(saved.ca, authorities)
         write_file(saved.cert, certificate)
-        write_file(saved.folder / _FILE, _serialize_context(saved))
+        write_file(saved.folder / _CONTEXT_FILE, _serialize_context(saved))
 
     def add_hosts(self, name: str, addresses: Sequence[str]) -> None:
         """Add running schedulers to a context, so that it works when its first one is lost.
@@ -146,7 +146,9 @@ class Contexts:
             running = parse_host_ports(",".join(addresses))
             hosts = tuple(dict.fromkeys((saved.hosts[0], *running, *saved.hosts)))[:ADDRESSES_MAX]
             if set(hosts) != set(saved.hosts):
-                write_file(saved.folder / _FILE, _serialize_context(replace(saved, hosts=hosts)))
+                write_file(
+                    saved.folder / _CONTEXT_FILE, _serialize_context(replace(saved, hosts=hosts))
+                )
 
     def fall_back(self, saved: SavedContext, now_unix_s: float) -> SavedContext:
         """Swap in the previous certificate if only that one is valid now; return the context."""
@@ -177,7 +179,7 @@ class Contexts:
             UsageError: There is none.
         """
         if name not in self.names():
-            self.read(name)  # says why
+            self.read(name)  # raises the error
         import shutil
 
         if self.in_use() == name:
@@ -191,7 +193,7 @@ def check_name(name: str) -> None:
     Raises:
         UsageError: The message says what would do.
     """
-    if not _NAME.fullmatch(name):
+    if not _CONTEXT_NAME_PATTERN.fullmatch(name):
         raise UsageError(
             f"{name[:80]!r} is not a valid context name",
             hint="1 to 128 letters, digits, '.', '_', ':', '@' or '-', a letter or digit first",

@@ -45,7 +45,7 @@ def passphrase(path: str | None, *, is_new: bool) -> str:
         )
     import getpass
 
-    answer = getpass.getpass("Passphrase: ")
-    if is_new and getpass.getpass("Repeat it: ") != answer:
+    entered = getpass.getpass("Passphrase: ")
+    if is_new and getpass.getpass("Repeat it: ") != entered:
         raise UsageError("the two passphrases differ")
-    return answer
+    return entered

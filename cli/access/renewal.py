@@ -28,7 +28,7 @@ RENEW_BEFORE_EXPIRY_S: Final = 89 * 86_400.0
 _VALIDITY_MAX_S: Final = 91 * 86_400.0  # certificates are backdated by one day
 RETRY_INTERVAL_S: Final = 3_600.0  # after any attempt; shorter when expiry is near
 RETRY_FRACTION: Final = 0.1  # of the remaining validity
-_MARKER_FILE: Final = "renewing"  # its mtime is the time of the last attempt
+_LAST_ATTEMPT_FILE: Final = "renewing"  # its mtime is the time of the last attempt
 
 
 def is_due(saved: SavedContext, now_unix_s: float) -> bool:
@@ -46,24 +46,24 @@ def start_renewal(saved: SavedContext, environment: Mapping[str, str], now_unix_
 
     The caller does not wait for the result.
     """
-    mark = saved.folder / _MARKER_FILE
+    marker = saved.folder / _LAST_ATTEMPT_FILE
     retry_interval_s = min(RETRY_INTERVAL_S, RETRY_FRACTION * (saved.ends_unix_s - now_unix_s))
     try:
-        if mark.exists() and 0 <= now_unix_s - mark.stat().st_mtime < retry_interval_s:
+        if marker.exists() and 0 <= now_unix_s - marker.stat().st_mtime < retry_interval_s:
             return
-        mark.touch()
+        marker.touch()
     except OSError:
         return  # then nothing could be written either
     # -P: do not import a `dray` directory from the user's working directory.
     command = [sys.executable, "-P", "-m", "dray.cli", "context", "renew", saved.name]
-    quiet = [
+    redirections = [
         (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDWR, 0),
         (os.POSIX_SPAWN_DUP2, 0, 1),  # or a pipeline would wait for the renewal to exit
         (os.POSIX_SPAWN_DUP2, 0, 2),
     ]
     with contextlib.suppress(OSError):
         # A separate process group, so that Ctrl-C does not reach it.
-        os.posix_spawn(sys.executable, command, environment, file_actions=quiet, setpgroup=0)
+        os.posix_spawn(sys.executable, command, environment, file_actions=redirections, setpgroup=0)
 
 
 async def renew(client: Client, saved: SavedContext, contexts: Contexts) -> SavedContext:

@@ -18,8 +18,8 @@ from dray.views import User
 
 __all__ = ["fetch_user", "save_access"]
 
-_HOST_MAX: Final = 60  # characters of a host in a context's name
-_LIMITS: Final = ClientLimits(call_s=5.0, attempt_s=5.0, unreachable_s=3.0)
+_HOST_CHARS_IN_NAME_MAX: Final = 60  # characters of a host in a context's name
+_CLIENT_TIMEOUTS: Final = ClientLimits(call_s=5.0, attempt_s=5.0, unreachable_s=3.0)
 
 
 def save_access(
@@ -48,7 +48,7 @@ def save_access(
         UsageError: The name is invalid.
     """
     saved = SavedContext(
-        name or _choose_name(contexts, hosts[0].host, user, cluster_id),
+        name or _choose_context_name(contexts, hosts[0].host, user, cluster_id),
         tuple(dict.fromkeys(hosts))[:ADDRESSES_MAX],
         cluster_id,
         user,
@@ -67,14 +67,14 @@ async def fetch_user(hosts: Sequence[HostPort], tls: Tls, name: str) -> User | N
     Errors are ignored: a user who has just spent a token must still get a context.
     """
     try:
-        async with Client(hosts[:1], tls=tls, limits=_LIMITS) as client:
+        async with Client(hosts[:1], tls=tls, limits=_CLIENT_TIMEOUTS) as client:
             users = (await client.list_users()).users
     except DrayError:
         return None
     return next((user for user in users if user.name == name), None)
 
 
-def _choose_name(contexts: Contexts, host: str, user: str, cluster_id: str) -> str:
+def _choose_context_name(contexts: Contexts, host: str, user: str, cluster_id: str) -> str:
     """Choose a context name that does not replace the context of another cluster or user."""
     taken = set()
     for name in contexts.names():
@@ -85,6 +85,6 @@ def _choose_name(contexts: Contexts, host: str, user: str, cluster_id: str) -> s
         if (existing.cluster_id, existing.user) == (cluster_id, user):
             return name
         taken.add(name)
-    short = host[:_HOST_MAX]
+    short = host[:_HOST_CHARS_IN_NAME_MAX]
     names = (short, f"{user}@{short}", *(f"{user}@{short}-{number}" for number in range(2, 1_000)))
     return next((name for name in names if name not in taken), short)

@@ -12,7 +12,7 @@ from dray.cli.exit_status import UsageError
 __all__ = ["read_token"]
 
 TOKEN_VARIABLE: Final = "DRAY_TOKEN"  # noqa: S105  (a name)
-_LINE_MAX: Final = 1_000
+_INPUT_CHARS_MAX: Final = 1_000
 
 
 def read_token(given: str | None, environment: Mapping[str, str]) -> str:
@@ -30,7 +30,7 @@ def read_token(given: str | None, environment: Mapping[str, str]) -> str:
     text = environment.get(TOKEN_VARIABLE, "") if given is None else given
     is_terminal = sys.stdin.isatty()
     if text == "-" or (not text and is_terminal):
-        text = getpass.getpass("token: ") if is_terminal else sys.stdin.readline(_LINE_MAX)
+        text = getpass.getpass("token: ") if is_terminal else sys.stdin.readline(_INPUT_CHARS_MAX)
     if not text.strip():
         raise UsageError("no token is given", hint=f"--token TOKEN, --token - or {TOKEN_VARIABLE}")
     return text

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 __all__ = ["CreatedToken", "create_token", "read_ca_key"]
 
-_COMMANDS: Final = {
+_COMMAND_TEMPLATE_BY_KIND: Final = {
     TokenKind.WORKER: "dray join {address} --token {token}",
     TokenKind.MANAGER: "dray join {address} --manager --token {token}",
     TokenKind.USER: "dray login {address} --token {token}",
@@ -47,7 +47,7 @@ class CreatedToken:
 
     def __repr__(self) -> str:
         """Return a representation without the secret."""
-        return f"Made({self.token!r})"
+        return f"CreatedToken({self.token!r})"
 
 
 def read_ca_key(context: Context) -> PublicKey:
@@ -101,11 +101,13 @@ async def create_token(
     text = dataclasses.replace(
         token, authority=_first_public_key(reply.authority) or authority
     ).text
-    address = await _public_address(client, hosts)
-    return CreatedToken(text, reply.token, _COMMANDS[kind].format(address=address, token=text))
+    address = await _find_reachable_scheduler_address(client, hosts)
+    return CreatedToken(
+        text, reply.token, _COMMAND_TEMPLATE_BY_KIND[kind].format(address=address, token=text)
+    )
 
 
-async def _public_address(client: Client, hosts: Sequence[HostPort]) -> str:
+async def _find_reachable_scheduler_address(client: Client, hosts: Sequence[HostPort]) -> str:
     """Return a scheduler address for other hosts to use, avoiding loopback addresses."""
     candidates = [host for host in hosts if not is_loopback(host.host)]
     if not candidates:

@@ -23,7 +23,7 @@ RESPONSE_TIMEOUT_S: Final = 1.0  # short, because the user is waiting after pres
 _T = TypeVar("_T")
 
 # bash expands completions, including command substitutions, and other users choose the names.
-_SHELL_SAFE: Final = re.compile(r"[\w./:@-]+")
+_SHELL_SAFE_NAME: Final = re.compile(r"[\w./:@-]+")
 
 
 def completion_kind(words: Sequence[str]) -> str:
@@ -44,15 +44,19 @@ def completion_kind(words: Sequence[str]) -> str:
         parser = parser.actions.choices[rest.pop(0)]
     options: Mapping[str, argparse.Action] = parser._option_string_actions
     positionals = [action for action in parser._actions if not action.option_strings]
-    given, is_value = 0, False
+    positional_count, is_value = 0, False
     for word in rest:
         option = options.get(word)
         if option is None and not is_value:
-            given += not word.startswith("-")
+            positional_count += not word.startswith("-")
         is_value = option is not None and option.nargs != 0
     if is_value:
         return _argument_kind(options[rest[-1]])
-    return _argument_kind(positionals[min(given, len(positionals) - 1)]) if positionals else ""
+    return (
+        _argument_kind(positionals[min(positional_count, len(positionals) - 1)])
+        if positionals
+        else ""
+    )
 
 
 def _argument_kind(action: argparse.Action) -> str:
@@ -77,10 +81,10 @@ _KIND_BY_METAVAR: Final = {
 
 def names(context: Context, kind: str) -> list[str]:
     """Return the existing names of a kind, except those with shell metacharacters."""
-    return sorted(filter(_SHELL_SAFE.fullmatch, KINDS[kind](context))) if kind in KINDS else []
+    return sorted(filter(_SHELL_SAFE_NAME.fullmatch, KINDS[kind](context))) if kind in KINDS else []
 
 
-def _query_cluster(context: Context, question: Callable[[Client], Awaitable[_T]]) -> _T:
+def _query_cluster(context: Context, query: Callable[[Client], Awaitable[_T]]) -> _T:
     """Run a query against the cluster with a short timeout.
 
     Raises:
@@ -92,7 +96,7 @@ def _query_cluster(context: Context, question: Callable[[Client], Awaitable[_T]]
 
     async def in_time(client: Client) -> _T:
         async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-            return await question(client)
+            return await query(client)
 
     try:
         return ask(context, in_time)
@@ -117,15 +121,15 @@ def _list_tasks(context: Context) -> list[str]:
     from collections import Counter
 
     services = _list_services(context)
-    is_here = not any("/" in service for service in services)
+    is_local_project = not any("/" in service for service in services)
     project = ""
-    if is_here:
+    if is_local_project:
         from dray.cli.command_line.targets import resolve_project
 
-        given = argparse.Namespace(
+        args = argparse.Namespace(
             project_name=None, files=None, project_directory=None, env_files=None
         )
-        project = resolve_project(given, context)
+        project = resolve_project(args, context)
     try:
         tasks = _query_cluster(context, lambda client: client.list_tasks(project)).tasks
     except DrayError:
@@ -133,7 +137,7 @@ def _list_tasks(context: Context) -> list[str]:
     slots = [task.slot for task in tasks]
     counts = Counter(slot.service_key for slot in slots)
     several = [
-        f"{'' if is_here else f'{slot.project}/'}{slot.service}.{slot.slot}"
+        f"{'' if is_local_project else f'{slot.project}/'}{slot.service}.{slot.slot}"
         for slot in slots
         if counts[slot.service_key] > 1
     ]
@@ -147,10 +151,10 @@ def _list_volumes(context: Context) -> list[str]:
     async def of(client: Client) -> set[str]:
         storages = (await fetch_inventory(client)).nodes.values()
         return {
-            volume_display_name(v)
+            volume_display_name(volume)
             for storage in storages
-            for v in storage.volumes
-            if not is_anonymous(v)
+            for volume in storage.volumes
+            if not is_anonymous(volume)
         }
 
     return list(_query_cluster(context, of))

@@ -11,11 +11,11 @@ from typing import Final
 
 __all__ = ["suggest_equivalent"]
 
-_UP: Final = "write a Compose file, then `dray up`"
-_LISTS: Final = "`dray ps` lists what runs, `dray ls` projects, `dray node ls` nodes"
-_STOP: Final = "`dray stop SERVICE` stops its containers and keeps the service"
+_DEPLOY_HINT: Final = "write a Compose file, then `dray up`"
+_LIST_COMMANDS_HINT: Final = "`dray ps` lists what runs, `dray ls` projects, `dray node ls` nodes"
+_STOP_HINT: Final = "`dray stop SERVICE` stops its containers and keeps the service"
 
-_EQUIVALENTS: Final[Mapping[str, str]] = {
+_HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "apply": "`dray up -f FILE`",
     "attach": "`dray logs -f SERVICE` follows its output",
     "build": "`dray up --build` builds the images and deploys them",
@@ -23,14 +23,14 @@ _EQUIVALENTS: Final[Mapping[str, str]] = {
     "delete": "`dray down SERVICE` removes a service, `dray down` its project",
     "deploy": "`dray up`",
     "describe": "`dray explain SERVICE` shows its state, and why",
-    "get": _LISTS,
+    "get": _LIST_COMMANDS_HINT,
     "df": "`dray system df` shows the disk space in use on the nodes",
     "image": "`dray images` lists those of all nodes, `dray system prune` frees space",
     "info": "`dray status` shows the state of the cluster",
     "inspect": "`dray explain SERVICE` shows its state, `dray ps --format json` has all details",
     "kill": "`dray restart SERVICE` replaces its containers, `dray stop SERVICE` stops them",
     "network": "networks are created with the services of a file: `dray up`",
-    "pause": f"containers cannot be paused; {_STOP}",
+    "pause": f"containers cannot be paused; {_STOP_HINT}",
     "prune": "`dray system prune` removes unused images",
     "pull": "`dray up` pulls missing images, and `dray up --pull` newer ones",
     "push": "`dray up --build` sends the images that it builds to the nodes",
@@ -39,11 +39,11 @@ _EQUIVALENTS: Final[Mapping[str, str]] = {
     "rollout": "`dray history SERVICE` lists revisions, `dray revert SERVICE` returns to one",
     "secret": "`secrets:` in a Compose file, then `dray up`",
     "secret ls": "`dray secrets ls`",
-    "service": _LISTS,
-    "service create": _UP,
+    "service": _LIST_COMMANDS_HINT,
+    "service create": _DEPLOY_HINT,
     "service inspect": "`dray explain SERVICE` shows its state, `dray history` its revisions",
     "service logs": "`dray logs SERVICE`",
-    "service ls": _LISTS,
+    "service ls": _LIST_COMMANDS_HINT,
     "service ps": "`dray ps SERVICE`",
     "service rm": "`dray down SERVICE`",
     "service rollback": "`dray revert SERVICE`",
@@ -81,5 +81,7 @@ def suggest_equivalent(word: str, behind: Sequence[str]) -> tuple[str, str]:
     """
     both = f"{word} {behind[0]}" if behind else word
     return (
-        (both, _EQUIVALENTS[both]) if both in _EQUIVALENTS else (word, _EQUIVALENTS.get(word, ""))
+        (both, _HINTS_BY_FOREIGN_COMMAND[both])
+        if both in _HINTS_BY_FOREIGN_COMMAND
+        else (word, _HINTS_BY_FOREIGN_COMMAND.get(word, ""))
     )

@@ -10,7 +10,10 @@ from dray.model import Taint, TaintEffect
 
 __all__ = ["edit_taints"]
 
-_EFFECTS: Final = {"noschedule": TaintEffect.NO_SCHEDULE, "noexecute": TaintEffect.NO_EXECUTE}
+_EFFECTS_BY_NAME: Final = {
+    "noschedule": TaintEffect.NO_SCHEDULE,
+    "noexecute": TaintEffect.NO_EXECUTE,
+}
 _SYNTAX_HINT: Final = "write KEY[=VALUE]:NoSchedule or KEY[=VALUE]:NoExecute, or KEY- to remove it"
 
 
@@ -54,6 +57,6 @@ def _parse_effect(name: str) -> TaintEffect:
             "the effect PreferNoSchedule is not supported",
             hint="use NoSchedule, or a node label with x-dray.anti_affinity",
         )
-    if normalized not in _EFFECTS:
+    if normalized not in _EFFECTS_BY_NAME:
         raise UsageError(f"{name!r} is not an effect", hint=_SYNTAX_HINT)
-    return _EFFECTS[normalized]
+    return _EFFECTS_BY_NAME[normalized]

@@ -147,8 +147,8 @@ def local_services(context: Context) -> list[str]:
     Raises:
         UsageError: There is none, or it has errors.
     """
-    given = argparse.Namespace(files=None, project_directory=None, env_files=None)
-    return sorted(_read_compose_config(given, dict(context.settings.environment))["services"])
+    args = argparse.Namespace(files=None, project_directory=None, env_files=None)
+    return sorted(_read_compose_config(args, dict(context.settings.environment))["services"])
 
 
 def _project_name_from_file(args: argparse.Namespace, environment: dict[str, str]) -> str:

@@ -41,10 +41,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    return _ACTIONS[args.action](args, context)
+    return _HANDLERS_BY_ACTION[args.action](args, context)
 
 
-def _show(_args: argparse.Namespace, context: Context) -> ExitCode:
+def _show_cas(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.authority import AuthorityView
     from dray.clock import SystemClock
@@ -54,7 +54,7 @@ def _show(_args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _replace(args: argparse.Namespace, context: Context) -> ExitCode:
+def _rotate_ca(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.access.contexts import Contexts, config_directory
     from dray.cli.access.renewal import renew
     from dray.cli.connection import ask
@@ -97,7 +97,7 @@ def _replace(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-_ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
-    "show": _show,
-    "replace": _replace,
+_HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
+    "show": _show_cas,
+    "replace": _rotate_ca,
 }

@@ -71,16 +71,16 @@ else
   compdef _dray dray
 fi
 """
-_FISH: Final = "complete -c dray -n __fish_use_subcommand -f -a {verb} -d '{text}'\n"
-_FISH_ACTIONS: Final = (
+_FISH_VERB_TEMPLATE: Final = "complete -c dray -n __fish_use_subcommand -f -a {verb} -d '{text}'\n"
+_FISH_ACTIONS_TEMPLATE: Final = (
     "complete -c dray -n '__fish_seen_subcommand_from {verb}; "
     "and not __fish_seen_subcommand_from {actions}' -f -a '{actions}'\n"
 )
-_FISH_NAMES: Final = (
+_FISH_DYNAMIC_NAMES_RULE: Final = (
     "complete -c dray -n 'not __fish_use_subcommand' "
     "-a '(dray completion names (commandline -opc)[2..-1] 2>/dev/null)'\n"
 )
-_FISH_OPTION: Final = "complete -c dray -n '{seen}' -l {option}\n"
+_FISH_OPTION_TEMPLATE: Final = "complete -c dray -n '{seen}' -l {option}\n"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -109,22 +109,25 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             actions[verb] = list(action_helps)
             # Before the command's own options: the first matching pattern wins.
             options |= {
-                (verb, action): _long_options(text) for action, text in action_helps.items()
+                (verb, action): _find_long_options(text) for action, text in action_helps.items()
             }
-        options[verb,] = _long_options(help_of(verb))
+        options[verb,] = _find_long_options(help_of(verb))
     if args.shell == "fish":
-        context.out.write(_fish_script(quoted, actions, options))
+        context.out.write(_build_fish_script(quoted, actions, options))
         return ExitCode.CONVERGED
     name, form = ("words", _BASH_TEMPLATE) if args.shell == "bash" else ("found", _ZSH_TEMPLATE)
-    patterns = {_case_pattern(words): flags for words, flags in options.items()}
-    cases = {"options": _case_branches(name, patterns), "actions": _case_branches(name, actions)}
+    patterns = {_shell_case_pattern(words): flags for words, flags in options.items()}
+    cases = {
+        "options": _shell_case_branches(name, patterns),
+        "actions": _shell_case_branches(name, actions),
+    }
     described = " ".join(f"'{verb}:{text}'" for verb, text in quoted.items())
     text = form.format(verbs=" ".join(VERBS), described=described, **cases)
     context.out.write(text)
     return ExitCode.CONVERGED
 
 
-def _long_options(text: str) -> list[str]:
+def _find_long_options(text: str) -> list[str]:
     """Return the long options that appear in a help text."""
     import re
 
@@ -134,28 +137,28 @@ def _long_options(text: str) -> list[str]:
     return sorted(set(re.findall(r"(?<![\w-])--[a-z][a-z-]*[a-z]", arguments)))
 
 
-def _case_pattern(words: tuple[str, ...]) -> str:
+def _shell_case_pattern(words: tuple[str, ...]) -> str:
     """Return the pattern of a command and its action, or of a command and whatever follows it."""
     return f"'{' '.join(words)}'" if len(words) > 1 else f"'{words[0]} '*"
 
 
-def _case_branches(name: str, words_by_pattern: Mapping[str, list[str]]) -> str:
+def _shell_case_branches(name: str, words_by_pattern: Mapping[str, list[str]]) -> str:
     """Return the branches that give a variable the words for each pattern."""
     return "\n".join(
         f'      {key}) {name}="{" ".join(words)}" ;;' for key, words in words_by_pattern.items()
     )
 
 
-def _fish_script(
+def _build_fish_script(
     texts: Mapping[str, str],
     actions: Mapping[str, list[str]],
     options: Mapping[tuple[str, ...], list[str]],
 ) -> str:
-    lines = [_FISH.format(verb=verb, text=text) for verb, text in texts.items()]
+    lines = [_FISH_VERB_TEMPLATE.format(verb=verb, text=text) for verb, text in texts.items()]
     for verb, words in actions.items():
-        lines.append(_FISH_ACTIONS.format(verb=verb, actions=" ".join(words)))
-    lines.append(_FISH_NAMES)
+        lines.append(_FISH_ACTIONS_TEMPLATE.format(verb=verb, actions=" ".join(words)))
+    lines.append(_FISH_DYNAMIC_NAMES_RULE)
     for key, flags in options.items():
         seen = "; and ".join(f"__fish_seen_subcommand_from {word}" for word in key)
-        lines += [_FISH_OPTION.format(seen=seen, option=name[2:]) for name in flags]
+        lines += [_FISH_OPTION_TEMPLATE.format(seen=seen, option=name[2:]) for name in flags]
     return "".join(lines)

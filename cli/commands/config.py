@@ -67,13 +67,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Print the project of the files or of the cluster, or print all errors of the files."""
     if args.deployed is not None:
-        return _print_deployed(args, context)
+        return _print_deployed_project(args, context)
     if args.show_values:
         raise UsageError("--show-values needs --deployed", hint="dray config --deployed PROJECT")
-    return _print_files(args, context)
+    return _print_compose_files(args, context)
 
 
-def _print_deployed(args: argparse.Namespace, context: Context) -> ExitCode:
+def _print_deployed_project(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import resolve_project
     from dray.cli.compose.deployed import fetch_deployed
     from dray.cli.connection import ask
@@ -89,7 +89,7 @@ def _print_deployed(args: argparse.Namespace, context: Context) -> ExitCode:
     spec, notes = ask(context, lambda client: fetch_deployed(client, project))
     config = export_project(spec)
     if args.services or args.images or args.volumes:
-        _show(config, args, context)
+        _print_config(config, args, context)
     else:
         is_json = context.settings.output_format is OutputFormat.JSON
         config = config if is_json else escape_dollars(config)
@@ -104,7 +104,7 @@ def _print_deployed(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _print_files(args: argparse.Namespace, context: Context) -> ExitCode:
+def _print_compose_files(args: argparse.Namespace, context: Context) -> ExitCode:
     from dataclasses import replace
 
     from dray.cli.compose.files import load_request
@@ -118,27 +118,27 @@ def _print_files(args: argparse.Namespace, context: Context) -> ExitCode:
     reading = read_project(request, files)
     canonical = reading.canonical
     if canonical is None or (reading.problems and not request.interpolate):
-        return _refuse(reading.sorted_problems(), context)
+        return _report_errors(reading.sorted_problems(), context)
     if request.interpolate:
         is_full = args.check or args.quiet
         says_ignored = not args.quiet and (args.check or request.allow_ignored)
-        status = _check(
+        status = _validate_project(
             reading, canonical, request, context, is_full=is_full, says_ignored=says_ignored
         )
         if status is not ExitCode.CONVERGED or args.check:
             return status
     if not args.quiet and not args.check:
-        _show(canonical.config, args, context)
+        _print_config(canonical.config, args, context)
     return ExitCode.CONVERGED
 
 
-def _refuse(problems: Iterable[Problem], context: Context) -> ExitCode:
+def _report_errors(problems: Iterable[Problem], context: Context) -> ExitCode:
     for problem in problems:
         context.warn(str(problem))
     return ExitCode.REFUSED
 
 
-def _check(
+def _validate_project(
     reading: ReadResult,
     canonical: Canonical,
     request: LoadRequest,
@@ -156,10 +156,10 @@ def _check(
 
     projected = project_of(reading, request)
     if problems := problems_of(reading, projected):
-        status = _refuse(problems, context)
+        status = _report_errors(problems, context)
         if is_full:
             reported_paths = {problem.path for problem in problems}
-            _list_refusals(
+            _print_refusals(
                 (refusal for refusal in projected.refusals if refusal.path not in reported_paths),
                 context,
             )
@@ -175,16 +175,16 @@ def _check(
         refused = request_refusals(projected.project, canonical)
         for problem in mount_warnings(projected.project, canonical, request):
             context.warn(f"warning: unless the service runs on this machine: {problem}")
-    _list_refusals(refused, context)
+    _print_refusals(refused, context)
     return ExitCode.REFUSED if refused else ExitCode.CONVERGED
 
 
-def _list_refusals(refused: Iterable[Problem], context: Context) -> None:
+def _print_refusals(refused: Iterable[Problem], context: Context) -> None:
     for problem in refused:
         context.warn(f"refused: {problem}")
 
 
-def _show(config: Mapping[str, Any], args: argparse.Namespace, context: Context) -> None:
+def _print_config(config: Mapping[str, Any], args: argparse.Namespace, context: Context) -> None:
     if args.services:
         _print_lines(context, sorted(config["services"]))
     elif args.images:
@@ -196,7 +196,7 @@ def _show(config: Mapping[str, Any], args: argparse.Namespace, context: Context)
     elif args.volumes:
         _print_lines(context, sorted(config.get("volumes") or ()))
     elif args.hash is not None:
-        _print_lines(context, _digests(config, args.hash))
+        _print_lines(context, _service_hash_lines(config, args.hash))
     else:
         from dray.cli.console.render import show_plain
         from dray.compose.canonical.shape import json_view
@@ -212,7 +212,7 @@ def _print_lines(context: Context, lines: list[str]) -> None:
     context.out.writelines(f"{line}\n" for line in lines)
 
 
-def _digests(config: Mapping[str, Any], wanted: str) -> list[str]:
+def _service_hash_lines(config: Mapping[str, Any], wanted: str) -> list[str]:
     """Return a line for each wanted service: its name and a digest of its spec."""
     import hashlib
     import json

@@ -39,21 +39,21 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
     contexts = Contexts(config_directory(dict(context.settings.environment)))
-    return _ACTIONS[args.action](args, context, contexts)
+    return _HANDLERS_BY_ACTION[args.action](args, context, contexts)
 
 
-def _list(_args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+def _list_contexts(_args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
     saved_contexts = []
     for name in contexts.names():
         try:
             saved_contexts.append(contexts.read(name))
         except UsageError as error:
             context.warn(str(error))
-    _show(saved_contexts, context)
+    _print_contexts(saved_contexts, context)
     return ExitCode.CONVERGED
 
 
-def _show(saved_contexts: list[Any], context: Context) -> None:
+def _print_contexts(saved_contexts: list[Any], context: Context) -> None:
     from dray.cli.views.access import ContextsView
     from dray.clock import SystemClock
 
@@ -63,7 +63,7 @@ def _show(saved_contexts: list[Any], context: Context) -> None:
     )
 
 
-def _use(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+def _use_context(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
     saved = contexts.read(args.name)
     contexts.use(saved.name)
     print(f"context {saved.name}: in use", file=context.out)
@@ -84,12 +84,12 @@ def _select_context(args: argparse.Namespace, context: Context, contexts: Contex
     return context.settings.context
 
 
-def _show_one(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
-    _show([_select_context(args, context, contexts)], context)
+def _show_context(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+    _print_contexts([_select_context(args, context, contexts)], context)
     return ExitCode.CONVERGED
 
 
-def _renew(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+def _renew_context(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
     import dataclasses
 
     from dray.cli.access.renewal import renew
@@ -119,17 +119,19 @@ def _renew(args: argparse.Namespace, context: Context, contexts: Contexts) -> Ex
     return ExitCode.CONVERGED
 
 
-def _remove(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
+def _remove_contexts(args: argparse.Namespace, context: Context, contexts: Contexts) -> ExitCode:
     for name in args.names:
         contexts.remove(name)
         print(f"context {name}: removed", file=context.out)
     return ExitCode.CONVERGED
 
 
-_ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace, Context, Contexts], ExitCode]]] = {
-    "ls": _list,
-    "use": _use,
-    "show": _show_one,
-    "renew": _renew,
-    "rm": _remove,
+_HANDLERS_BY_ACTION: Final[
+    Mapping[str, Callable[[argparse.Namespace, Context, Contexts], ExitCode]]
+] = {
+    "ls": _list_contexts,
+    "use": _use_context,
+    "show": _show_context,
+    "renew": _renew_context,
+    "rm": _remove_contexts,
 }

@@ -31,7 +31,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     import asyncio
 
-    return asyncio.run(_copy(args, context, source, target))
+    return asyncio.run(_copy_files(args, context, source, target))
 
 
 def parse_copy_sides(
@@ -62,7 +62,7 @@ def _parse_remote_path(text: str) -> tuple[str, str] | None:
     return None if is_local else (name, path)
 
 
-async def _copy(
+async def _copy_files(
     args: argparse.Namespace,
     context: Context,
     source: tuple[str, str] | None,

@@ -25,10 +25,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Supervise the daemons until SIGINT or SIGTERM."""
     import asyncio
 
-    return asyncio.run(_supervise(args.root.absolute(), context))
+    return asyncio.run(_supervise_daemons(args.root.absolute(), context))
 
 
-async def _supervise(root: Path, context: Context) -> ExitCode:
+async def _supervise_daemons(root: Path, context: Context) -> ExitCode:
     import asyncio
     import signal
 
@@ -39,7 +39,7 @@ async def _supervise(root: Path, context: Context) -> ExitCode:
         print(text, file=context.out, flush=True)
 
     def end(main: asyncio.Task[object]) -> None:
-        if not main.cancelling():  # a second signal does not disturb the end
+        if not main.cancelling():  # ignore a second signal during shutdown
             main.cancel()
 
     main = asyncio.current_task()

@@ -55,10 +55,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         node_name=node_name(platform.node()),
         api_port=args.api_port,
     )
-    return asyncio.run(_run(settings, context))
+    return asyncio.run(_run_dev_cluster(settings, context))
 
 
-async def _run(settings: DevSettings, context: Context) -> ExitCode:
+async def _run_dev_cluster(settings: DevSettings, context: Context) -> ExitCode:
     import asyncio
     import signal
 

@@ -71,10 +71,12 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if context.settings.problem is not None:
         raise context.settings.problem
     with listen_on_unix_socket(args.socket.absolute()) as listener:
-        return asyncio.run(_serve(str(engine), listener, context, is_read_only=args.read_only))
+        return asyncio.run(
+            _serve_socket(str(engine), listener, context, is_read_only=args.read_only)
+        )
 
 
-async def _serve(
+async def _serve_socket(
     engine: str, listener: socket.socket, context: Context, *, is_read_only: bool
 ) -> ExitCode:
     import asyncio
@@ -107,7 +109,7 @@ async def _serve(
 
 
 async def _serve_node_sockets(
-    numbers: Sequence[int], settings: NodeSettings, context: Context
+    descriptors: Sequence[int], settings: NodeSettings, context: Context
 ) -> ExitCode:
     """Serve the node's sockets, which outlive this process, until they are idle."""
     import asyncio
@@ -119,12 +121,12 @@ async def _serve_node_sockets(
     from dray.docker_api.node_sockets import NodeDockerApi
 
     _cancel_on_signals()
-    listeners = inherit_sockets(numbers)
+    listeners = inherit_sockets(descriptors)
     try:
-        machine = await asyncio.to_thread(Machine, context, settings)
-        await NodeDockerApi(machine.connector, Engine(str(machine.engine)), SystemClock()).serve(
-            listeners
-        )
+        connectors = await asyncio.to_thread(Machine, context, settings)
+        await NodeDockerApi(
+            connectors.connector, Engine(str(connectors.engine)), SystemClock()
+        ).serve(listeners)
     except asyncio.CancelledError:
         return ExitCode.CONVERGED
     finally:

@@ -50,10 +50,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import parse_services
 
     project, services = parse_services(args.services, args, context)
-    return asyncio.run(_remove(args, context, project, services))
+    return asyncio.run(_remove_project_or_services(args, context, project, services))
 
 
-async def _remove(
+async def _remove_project_or_services(
     args: argparse.Namespace, context: Context, project: str, services: list[str]
 ) -> ExitCode:
     import asyncio
@@ -67,7 +67,7 @@ async def _remove(
 
     async with connected(context) as client:
         if services:
-            return await _remove_services(client, args, context, project, services)
+            return await _remove_services_and_wait(client, args, context, project, services)
         before = await list_volumes(client) if args.volumes and not args.detach else None
         tasks = [] if args.detach else await list_tasks_to_stop(client, project)
         reply = await client.remove_project(project, remove_volumes=args.volumes)
@@ -112,17 +112,17 @@ async def remove_services(
             "the cluster's schedulers are older than this command", hint="upgrade them first"
         )
     listed = (await client.list_services(project)).services
-    known = {service.record.spec.name: service.record.spec.dray.run for service in listed}
-    if missing := [name for name in services if name not in known]:
+    runs_by_service = {service.record.spec.name: service.record.spec.dray.run for service in listed}
+    if missing := [name for name in services if name not in runs_by_service]:
         raise NotFound(f"there is no service {project}/{missing[0]}", hint="see `dray ps`")
     for name in services:
-        if known[name] is not None:  # a one-off run is removed when it stops
+        if runs_by_service[name] is not None:  # a one-off run is removed when it stops
             await client.stop_run(project, name, write)
-    if removed := [f"services.{name}" for name in services if known[name] is None]:
+    if removed := [f"services.{name}" for name in services if runs_by_service[name] is None]:
         await client.apply_project(ProjectSpec(project), write, is_partial=True, removed=removed)
 
 
-async def _remove_services(
+async def _remove_services_and_wait(
     client: Client, args: argparse.Namespace, context: Context, project: str, services: list[str]
 ) -> ExitCode:
     """Remove some services of a project, and wait until their tasks have ended."""

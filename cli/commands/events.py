@@ -97,7 +97,7 @@ async def follow(args: argparse.Namespace, context: Context, project: str, last:
     from dray.cli.views.text import enum_name
     from dray.views import WatchKind
 
-    is_plain = context.settings.output_format not in (None, OutputFormat.TABLE)
+    is_structured = context.settings.output_format not in (None, OutputFormat.TABLE)
     is_caught_up = bool(last)
     async with connected(context) as client:
         async for reply in client.watch([WatchKind.EVENT], project, is_patient=True):
@@ -108,7 +108,7 @@ async def follow(args: argparse.Namespace, context: Context, project: str, last:
                 last = event.sequence
                 if not is_caught_up or not _matches_filters(event, args, project):
                     continue
-                if is_plain:
+                if is_structured:
                     (fields,) = EventsView([event], 0.0).plain()
                     context.out.write(json.dumps(fields) + "\n")
                 else:

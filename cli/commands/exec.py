@@ -60,7 +60,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
     if not args.command:
         raise UsageError("no command is given", hint="dray exec SERVICE COMMAND …")
     has_tty = not args.no_tty and sys.stdin.isatty() and sys.stdout.isatty()
-    return asyncio.run(_run(_start(args, context, has_tty), context))
+    return asyncio.run(_exec_in_container(_start(args, context, has_tty), context))
 
 
 def _start(args: argparse.Namespace, context: Context, has_tty: bool) -> ExecStart:
@@ -83,7 +83,7 @@ def _start(args: argparse.Namespace, context: Context, has_tty: bool) -> ExecSta
     )
 
 
-async def _run(start: ExecStart, context: Context) -> int:
+async def _exec_in_container(start: ExecStart, context: Context) -> int:
     from dray.cli.connection import connected
     from dray.cli.console.terminal import run_attached
 

@@ -63,13 +63,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> int:
     """Run the chosen action."""
-    return _ACTIONS[args.action](args, context)
+    return _HANDLERS_BY_ACTION[args.action](args, context)
 
 
-def _enable(args: argparse.Namespace, context: Context) -> int:
+def _enable_ingress(args: argparse.Namespace, context: Context) -> int:
     import asyncio
 
-    return asyncio.run(_apply(args, context, _parse_acme_settings(args)))
+    return asyncio.run(_deploy_proxies(args, context, _parse_acme_settings(args)))
 
 
 def _parse_acme_settings(args: argparse.Namespace) -> Acme:
@@ -81,24 +81,24 @@ def _parse_acme_settings(args: argparse.Namespace) -> Acme:
     from dray.cli.exit_status import UsageError
     from dray.cluster.ingress import ACME_URL, Acme
 
-    url, authority = args.acme_url or ACME_URL, ""
+    url, ca_pem = args.acme_url or ACME_URL, ""
     if not url.startswith("https://"):
         raise UsageError(f"{url!r} is not the address of an ACME server", hint="write https://…")
     if args.acme_authority is not None:
         try:
-            authority = args.acme_authority.read_bytes().removeprefix(BOM_UTF8).decode("ascii")
+            ca_pem = args.acme_authority.read_bytes().removeprefix(BOM_UTF8).decode("ascii")
         except (OSError, ValueError) as error:
             raise UsageError(f"cannot read {args.acme_authority}: {error}") from error
-        if "BEGIN CERTIFICATE" not in authority:
+        if "BEGIN CERTIFICATE" not in ca_pem:
             raise UsageError(f"{args.acme_authority} holds no certificate in PEM")
-        if "PRIVATE KEY" in authority:  # every viewer could read it
+        if "PRIVATE KEY" in ca_pem:  # every viewer could read it
             raise UsageError(
                 f"{args.acme_authority} holds a private key", hint="name a file without it"
             )
-    return Acme(url, authority, args.email)
+    return Acme(url, ca_pem, args.email)
 
 
-async def _apply(args: argparse.Namespace, context: Context, acme: Acme) -> ExitCode:
+async def _deploy_proxies(args: argparse.Namespace, context: Context, acme: Acme) -> ExitCode:
     from dray.cli.connection import connected, print_warnings
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
@@ -139,7 +139,7 @@ async def _label_proxy_nodes(client: Client, names: frozenset[str]) -> None:
             await client.update_node(record.name, labels_removed=[NODE_LABEL])
 
 
-def _status(_args: argparse.Namespace, context: Context) -> ExitCode:
+def _show_status(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.ingress import IngressView
     from dray.clock import SystemClock
@@ -162,7 +162,7 @@ def _print_ca(_args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _disable(args: argparse.Namespace, context: Context) -> int:
+def _disable_ingress(args: argparse.Namespace, context: Context) -> int:
     from dray.cli.commands import down
     from dray.cluster.ingress import PROXY
 
@@ -170,9 +170,9 @@ def _disable(args: argparse.Namespace, context: Context) -> int:
     return down.run(args, context)
 
 
-_ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace, Context], int]]] = {
-    "enable": _enable,
-    "status": _status,
+_HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], int]]] = {
+    "enable": _enable_ingress,
+    "status": _show_status,
     "authority": _print_ca,
-    "disable": _disable,
+    "disable": _disable_ingress,
 }

@@ -100,18 +100,18 @@ def _bootstrap_host(args: argparse.Namespace, context: Context) -> ExitCode:
     ranges = (args.range_cidr, args.vip_range_cidr, args.node_prefix_length)
 
     async def make() -> tuple[HostOptions, CreatedCluster, str, str]:
-        setup, place = prepare_setup(args, context)
-        made = await setup.init(place, ranges)
-        await asyncio.to_thread(save_admin, contexts, made, place.name)
-        return place, made, *await setup.tokens(made)
+        setup, options = prepare_setup(args, context)
+        created = await setup.init(options, ranges)
+        await asyncio.to_thread(save_admin, contexts, created, options.name)
+        return options, created, *await setup.tokens(created)
 
-    place, made, worker, manager = asyncio.run(make())
+    options, created, worker, manager = asyncio.run(make())
     lines = (
-        f'the cluster "{place.name}" is up, with this machine as its first manager',
+        f'the cluster "{options.name}" is up, with this machine as its first manager',
         "to add another machine, within a day, run there (`dray token` creates more tokens):",
-        f"  dray join {made.address} --token {worker}",
+        f"  dray join {created.address} --token {worker}",
         "to add another manager:",
-        f"  dray join {made.address} --manager --token {manager}",
+        f"  dray join {created.address} --manager --token {manager}",
     )
     print("\n".join(lines), file=context.out)
     return ExitCode.CONVERGED
@@ -143,7 +143,7 @@ def _init_external_etcd(args: argparse.Namespace, context: Context) -> ExitCode:
 
     settings = context.settings
     try:
-        made = run_init(
+        created = run_init(
             urls=args.etcd,
             files=(args.etcd_cert, args.etcd_key, args.etcd_ca),
             login=(args.etcd_user, dict(settings.environment).get(PASSWORD_VARIABLE, "")),
@@ -157,11 +157,11 @@ def _init_external_etcd(args: argparse.Namespace, context: Context) -> ExitCode:
         context.warn(error.message)
         return ExitCode.CONVERGED
     view = CreatedClusterView(
-        made.cluster_id,
-        made.generation,
-        made.range_cidr,
-        made.vip_range_cidr,
-        made.node_prefix_length,
+        created.cluster_id,
+        created.generation,
+        created.range_cidr,
+        created.vip_range_cidr,
+        created.node_prefix_length,
     )
     context.show(view)
     return ExitCode.CONVERGED

@@ -92,9 +92,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         await refuse_if_clone(Layout())
         if args.wait:
             await wait_for_scheduler(address, token, args.wait)
-        former = read_legacy_node(Layout())
-        setup, place = prepare_setup(args, context, former)
-        return await setup.join(address, token, place, is_manager=args.manager, former=former)
+        legacy = read_legacy_node(Layout())
+        setup, options = prepare_setup(args, context, legacy)
+        return await setup.join(address, token, options, is_manager=args.manager, former=legacy)
 
     joined = asyncio.run(join())
     if joined.is_renewed:

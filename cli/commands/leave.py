@@ -61,23 +61,23 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.node import cleanup
 
     layout = Layout()
-    former = cleanup.find(unit_variables(layout.settings / "node.env"), layout.node_settings)
-    if not former.node_id and not existing_dray_paths(layout):
+    node = cleanup.find(unit_variables(layout.settings / "node.env"), layout.node_settings)
+    if not node.node_id and not existing_dray_paths(layout):
         print("this machine is not in a cluster", file=context.out)
         return ExitCode.CONVERGED
     original = asyncio.run(find_original(layout))
-    machine = _LeavingNode(context, layout, former, args, is_copy=bool(original))
-    is_unreachable = not original and not asyncio.run(machine.look()) and former.node_id
+    leaving = _LeavingNode(context, layout, node, args, is_copy=bool(original))
+    is_unreachable = not original and not asyncio.run(leaving.look()) and node.node_id
     if original:
         context.warn(
-            f"this host is a copy of node {former.name}: the original at {original} stays in the "
+            f"this host is a copy of node {node.name}: the original at {original} stays in the "
             "cluster"
         )
     if is_unreachable:
         context.warn(
             "the cluster does not answer, or does not let this machine drain itself. Its "
             "tasks stop here, and start elsewhere half a minute later. To move them first, "
-            f"run on another machine: dray node drain {former.name}"
+            f"run on another machine: dray node drain {node.name}"
         )
     if sys.stdin.isatty() and not args.yes:
         lost = " and volumes" if args.volumes else ""
@@ -89,11 +89,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         )
         if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
             return ExitCode.REFUSED
-    result = asyncio.run(machine.leave())
-    _report(context, former, result)
+    result = asyncio.run(leaving.leave())
+    _print_cleanup_result(context, node, result)
     if is_unreachable:
         context.warn(
-            f"the cluster still lists this machine; run elsewhere: dray node rm {former.name}"
+            f"the cluster still lists this machine; run elsewhere: dray node rm {node.name}"
         )
     return ExitCode.CONVERGED
 
@@ -115,12 +115,12 @@ class _LeavingNode:
 
         self._context = context
         self._layout = layout
-        self._former = former
-        self._given = args
-        self._is_copy = is_copy  # then the node and the etcd member are the original's
+        self._node = former
+        self._args = args
+        self._is_clone = is_copy  # then the node and the etcd member are the original's
         managers = [scheduler.host for scheduler in former.schedulers]
-        self._store = None if is_copy else local_etcd_member(layout, managers)
-        self._kept = unused_keep_directory(layout) if args.keep_data else None
+        self._etcd_member = None if is_copy else local_etcd_member(layout, managers)
+        self._kept_data_directory = unused_keep_directory(layout) if args.keep_data else None
 
     async def look(self) -> bool:
         """Return whether the cluster lets this node drain itself.
@@ -131,23 +131,23 @@ class _LeavingNode:
         from dray.cli.node_registration import open_cluster_node
         from dray.host.leaving import check
 
-        async with open_cluster_node(self._context, self._former) as registry:
-            if not self._given.force:
-                await check(self._parts(registry))
-            return registry is not None
+        async with open_cluster_node(self._context, self._node) as registration:
+            if not self._args.force:
+                await check(self._build_leave_actions(registration))
+            return registration is not None
 
     async def leave(self) -> CleanupResult:
         """Remove the node from the cluster."""
         from dray.cli.node_registration import open_cluster_node
         from dray.host.leaving import LeaveOptions, leave
 
-        options = LeaveOptions(self._given.force, self._given.timeout)
-        if self._is_copy:
-            return await leave(self._parts(None), options)
-        async with open_cluster_node(self._context, self._former) as registry:
-            return await leave(self._parts(registry), options)
+        options = LeaveOptions(self._args.force, self._args.timeout)
+        if self._is_clone:
+            return await leave(self._build_leave_actions(None), options)
+        async with open_cluster_node(self._context, self._node) as registration:
+            return await leave(self._build_leave_actions(registration), options)
 
-    def _parts(self, registry: NodeRegistration | None) -> LeaveActions:
+    def _build_leave_actions(self, registry: NodeRegistration | None) -> LeaveActions:
         from functools import partial
 
         from dray.host.leaving import LeaveActions
@@ -156,19 +156,19 @@ class _LeavingNode:
         from dray.host.supervision.services import detect_services
         from dray.node.cleanup import clean_up
 
-        layout, former = self._layout, self._former
+        layout, former = self._layout, self._node
         return LeaveActions(
             registry=registry,
-            store=self._store,
+            store=self._etcd_member,
             stop=detect_services(layout).stop,
-            clean_up=partial(clean_up, former, remove_volumes=self._given.volumes),
+            clean_up=partial(clean_up, former, remove_volumes=self._args.volumes),
             restore_engine_settings=partial(undo_live_restore, layout),
-            remove_files=partial(remove_files, layout, former.data, self._kept),
+            remove_files=partial(remove_files, layout, former.data, self._kept_data_directory),
             say=self._context.warn,
         )
 
 
-def _report(context: Context, former: Former, result: CleanupResult) -> None:
+def _print_cleanup_result(context: Context, former: Former, result: CleanupResult) -> None:
     """Print what was removed and what remains."""
     from dray.cli.views.text import pluralize
 

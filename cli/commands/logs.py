@@ -73,23 +73,23 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the lines until they end, or until Ctrl-C."""
     import asyncio
 
-    return asyncio.run((_show_access if args.access else _show)(args, context))
+    return asyncio.run((_print_access_log if args.access else _print_logs)(args, context))
 
 
-async def _show(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _print_logs(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.log_lines import LinePrinter
 
     is_color = context.settings.is_color and context.out.isatty()
     printer = LinePrinter(
         has_prefix=not args.no_log_prefix, has_time=args.timestamps, is_color=is_color
     )
-    async for lines in _stream_lines(_build_query(args, context), context):
+    async for lines in _stream_log_lines(_build_log_query(args, context), context):
         context.out.writelines(printer.text(line) for line in lines)
         context.out.flush()
     return ExitCode.CONVERGED
 
 
-async def _show_access(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _print_access_log(args: argparse.Namespace, context: Context) -> ExitCode:
     """Print the access log: the last matching requests, or new ones with `--follow`."""
     from collections import deque
     from dataclasses import replace
@@ -104,7 +104,7 @@ async def _show_access(args: argparse.Namespace, context: Context) -> ExitCode:
     args.services = [text for text in args.services if text not in hosts]
     if hosts and not args.services:
         args.project_name = PROXY.project  # no service is asked for
-    query = _build_query(args, context)
+    query = _build_log_query(args, context)
 
     def is_wanted(status: RouteStatus) -> bool:
         service = status.service
@@ -118,7 +118,7 @@ async def _show_access(args: argparse.Namespace, context: Context) -> ExitCode:
     proxy_query = (
         proxy_query if query.follow or query.tail is None else replace(proxy_query, tail=TAIL_MAX)
     )
-    async for lines in _stream_lines(proxy_query, context):
+    async for lines in _stream_log_lines(proxy_query, context):
         texts = filter(None, map(printer.text, lines))
         if query.follow:
             context.out.writelines(texts)
@@ -131,7 +131,9 @@ async def _show_access(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-async def _stream_lines(query: LogQuery, context: Context) -> AsyncIterator[tuple[LogLine, ...]]:
+async def _stream_log_lines(
+    query: LogQuery, context: Context
+) -> AsyncIterator[tuple[LogLine, ...]]:
     """Yield log lines as they arrive, and print the stream's notices."""
     import asyncio
 
@@ -158,7 +160,7 @@ async def _stream_lines(query: LogQuery, context: Context) -> AsyncIterator[tupl
             context.warn(notice.message)
 
 
-def _build_query(args: argparse.Namespace, context: Context) -> LogQuery:
+def _build_log_query(args: argparse.Namespace, context: Context) -> LogQuery:
     from dray.cli.command_line.targets import parse_target, resolve_project
     from dray.cli.exit_status import UsageError
     from dray.views import LogQuery

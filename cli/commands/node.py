@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
-_DAEMON_ACTIONS: Final = {
+_DAEMON_ACTION_HELP: Final = {
     "run": "run the node daemon; see `dray node run --help`",
     "config": "print the daemon's effective settings",
     "doctor": "check this node's network and access, and suggest fixes",
@@ -77,7 +77,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions.add_parser(
         "rotate-key", help="rotate the gossip key without interruption; see `members`"
     )
-    for name, text in _DAEMON_ACTIONS.items():
+    for name, text in _DAEMON_ACTION_HELP.items():
         # Everything after these words is the daemon's own to read.
         actions.add_parser(name, help=text, add_help=False).takes_rest = True
 
@@ -100,14 +100,14 @@ def _add_taint_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> int:
     """Run the chosen action."""
-    if args.action in _DAEMON_ACTIONS:
+    if args.action in _DAEMON_ACTION_HELP:
         from dray.cli.daemons import run_daemon
 
         return run_daemon("node", args.action, args.settings)
-    return _ACTIONS[args.action](args, context)
+    return _HANDLERS_BY_ACTION[args.action](args, context)
 
 
-def _list(_args: argparse.Namespace, context: Context) -> ExitCode:
+def _list_nodes(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.lists import NodesView
     from dray.cli.views.text import enum_name
@@ -122,7 +122,7 @@ def _list(_args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _members(args: argparse.Namespace, context: Context) -> ExitCode:
+def _list_gossip_members(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.lists import MembersView
 
@@ -131,7 +131,7 @@ def _members(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _availability_action(name: str) -> Callable[[argparse.Namespace, Context], ExitCode]:
+def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Context], ExitCode]:
     """Return the action that sets the availability of nodes."""
 
     def act(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -146,7 +146,7 @@ def _availability_action(name: str) -> Callable[[argparse.Namespace, Context], E
             is_drained = wanted is Availability.DRAIN
             predict = partial(predict_drain_problems, node=node)
             problems = ask(context, predict) if is_drained else ()
-            _update(context, node, availability=wanted)
+            _update_node(context, node, availability=wanted)
             print(f"node {node}: {wanted.name.lower()}", file=context.out)
             for problem in filter(None, problems):
                 context.warn(f"node {node}: {problem}")
@@ -155,7 +155,7 @@ def _availability_action(name: str) -> Callable[[argparse.Namespace, Context], E
     return act
 
 
-def _label(args: argparse.Namespace, context: Context) -> ExitCode:
+def _edit_labels(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.exit_status import UsageError
 
     labels: dict[str, str] = {}
@@ -169,24 +169,24 @@ def _label(args: argparse.Namespace, context: Context) -> ExitCode:
         else:
             hint = "write KEY=VALUE, or KEY- to remove it"
             raise UsageError(f"{text!r} is not a label", hint=hint)
-    _update(context, args.node, labels=labels, labels_removed=removed)
+    _update_node(context, args.node, labels=labels, labels_removed=removed)
     print(f"node {args.node}: {len(labels)} set, {len(removed)} removed", file=context.out)
     return ExitCode.CONVERGED
 
 
-def _taint(args: argparse.Namespace, context: Context) -> ExitCode:
+def _edit_taints(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.node_taints import run_taint
 
     return run_taint(args, context)
 
 
-def _update(context: Context, node: str, **changes: Any) -> None:
+def _update_node(context: Context, node: str, **changes: Any) -> None:
     from dray.cli.connection import ask
 
     ask(context, lambda client: client.update_node(node, **changes))
 
 
-def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
+def _remove_nodes(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
 
     for node in args.nodes:
@@ -200,7 +200,7 @@ def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _orphans(args: argparse.Namespace, context: Context) -> ExitCode:
+def _list_or_remove_orphans(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.lists import OrphansView
 
@@ -220,7 +220,7 @@ def _orphans(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _rotate_key(_args: argparse.Namespace, context: Context) -> ExitCode:
+def _rotate_gossip_key(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
 
     reply = ask(context, lambda client: client.rotate_gossip_key())
@@ -230,15 +230,15 @@ def _rotate_key(_args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-_ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
-    "ls": _list,
-    "members": _members,
-    "drain": _availability_action("DRAIN"),
-    "pause": _availability_action("PAUSE"),
-    "activate": _availability_action("ACTIVE"),
-    "label": _label,
-    "taint": _taint,
-    "rm": _remove,
-    "orphans": _orphans,
-    "rotate-key": _rotate_key,
+_HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
+    "ls": _list_nodes,
+    "members": _list_gossip_members,
+    "drain": _make_availability_handler("DRAIN"),
+    "pause": _make_availability_handler("PAUSE"),
+    "activate": _make_availability_handler("ACTIVE"),
+    "label": _edit_labels,
+    "taint": _edit_taints,
+    "rm": _remove_nodes,
+    "orphans": _list_or_remove_orphans,
+    "rotate-key": _rotate_gossip_key,
 }

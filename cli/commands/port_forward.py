@@ -74,10 +74,12 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     name = parse_target(args.target, args, context)
     target = TaskTarget(project=name.project, service=name.service, slot=name.slot)
-    return asyncio.run(_run(args, context, target))
+    return asyncio.run(_forward_ports(args, context, target))
 
 
-async def _run(args: argparse.Namespace, context: Context, target: TaskTarget) -> ExitCode:
+async def _forward_ports(
+    args: argparse.Namespace, context: Context, target: TaskTarget
+) -> ExitCode:
     import asyncio
     import contextlib
     import signal
@@ -89,7 +91,7 @@ async def _run(args: argparse.Namespace, context: Context, target: TaskTarget) -
         asyncio.get_running_loop().add_signal_handler(number, stopping.set)
     async with connected(context) as client, contextlib.AsyncExitStack() as stack:
         await client.get_service(target.project, target.service)  # fail early on a wrong name
-        group = await stack.enter_async_context(_Connections(client, context, target))
+        group = await stack.enter_async_context(_ForwardedConnections(client, context, target))
         for pair in args.ports:
             server = await group.listen(args.address, pair)
             stack.callback(server.close)
@@ -100,7 +102,7 @@ async def _run(args: argparse.Namespace, context: Context, target: TaskTarget) -
     return ExitCode.CONVERGED
 
 
-class _Connections:
+class _ForwardedConnections:
     """The forwarded connections; leaving the context closes them all."""
 
     def __init__(self, client: Client, context: Context, target: TaskTarget) -> None:
@@ -109,19 +111,19 @@ class _Connections:
         self._client = client
         self._context = context
         self._target = target
-        self._semaphore = asyncio.Semaphore(CONNECTIONS_MAX)
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._connection_limit = asyncio.Semaphore(CONNECTIONS_MAX)
+        self._connection_tasks: set[asyncio.Task[None]] = set()
 
-    async def __aenter__(self) -> _Connections:
+    async def __aenter__(self) -> _ForwardedConnections:
         return self
 
     async def __aexit__(self, *_: object) -> None:
         import asyncio
 
-        for task in self._tasks:
+        for task in self._connection_tasks:
             task.cancel()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
+        if self._connection_tasks:
+            await asyncio.wait(self._connection_tasks)
 
     async def listen(self, address: str, wanted: PortPair) -> asyncio.Server:
         """Accept connections on a local port.
@@ -134,9 +136,9 @@ class _Connections:
         from dray.errors import FailedPrecondition
 
         def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            task = asyncio.create_task(self._forward(wanted.there, reader, writer))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            task = asyncio.create_task(self._forward_connection(wanted.there, reader, writer))
+            self._connection_tasks.add(task)
+            task.add_done_callback(self._connection_tasks.discard)
 
         try:
             return await asyncio.start_server(take, address, wanted.here)
@@ -146,7 +148,7 @@ class _Connections:
                 hint=f"choose another one: 18080:{wanted.there}, or any free one: :{wanted.there}",
             ) from error
 
-    async def _forward(
+    async def _forward_connection(
         self, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         """Forward one connection until it closes."""
@@ -156,13 +158,13 @@ class _Connections:
         from dray.views import PortTarget
 
         try:
-            async with self._semaphore:
+            async with self._connection_limit:
                 received = self._client.forward_port(
                     PortTarget(self._target, port), _read_chunks(reader)
                 )
                 async with contextlib.aclosing(received):
-                    async for piece in received:
-                        writer.write(piece)
+                    async for chunk in received:
+                        writer.write(chunk)
                         await writer.drain()
         except ConnectionError:
             pass  # the local client has disconnected
@@ -176,5 +178,5 @@ async def _read_chunks(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
     import contextlib
 
     with contextlib.suppress(ConnectionError):  # report a reset to the node as end of input
-        while piece := await reader.read(CHUNK_BYTES):
-            yield piece
+        while chunk := await reader.read(CHUNK_BYTES):
+            yield chunk

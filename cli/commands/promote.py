@@ -24,10 +24,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Promote the service's new revision, and wait until it has the traffic."""
     import asyncio
 
-    return asyncio.run(_promote(args, context))
+    return asyncio.run(_promote_revision(args, context))
 
 
-async def _promote(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _promote_revision(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView

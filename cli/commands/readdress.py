@@ -68,17 +68,17 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         layout,
         detect_services(layout),
         context.warn,
-        lambda others: args.yes or _confirm_alone(others, context),
+        lambda others: args.yes or _confirm_without_other_managers(others, context),
     )
     result = asyncio.run(readdressing.run(host, args.advertise, is_alone=args.alone))
-    _update_contexts(result, context)
+    _update_saved_contexts(result, context)
     print(f"{result.name} is in the cluster at {result.address}", file=context.out)
     if result.schedulers == (HostPort(result.address, API_PORT),):  # the only manager that responds
         print(f"run on every other machine: dray readdress {result.address}", file=context.out)
     return ExitCode.CONVERGED
 
 
-def _confirm_alone(others: str, context: Context) -> bool:
+def _confirm_without_other_managers(others: str, context: Context) -> bool:
     """Ask for confirmation: this node cannot know what the other managers have done."""
     import sys
 
@@ -94,7 +94,7 @@ def _confirm_alone(others: str, context: Context) -> bool:
     return sys.stdin.readline().strip().lower() in {"y", "yes"}
 
 
-def _update_contexts(done: ReaddressResult, context: Context) -> None:
+def _update_saved_contexts(result: ReaddressResult, context: Context) -> None:
     """Update the calling user's contexts to the cluster's new address."""
     from dataclasses import replace
 
@@ -106,9 +106,9 @@ def _update_contexts(done: ReaddressResult, context: Context) -> None:
             saved = contexts.read(name)
         except UsageError:
             continue  # damaged, as `dray context ls` says
-        if saved.cluster_id == done.cluster_id:
+        if saved.cluster_id == result.cluster_id:
             contexts.renewed(
-                replace(saved, hosts=done.schedulers),
+                replace(saved, hosts=result.schedulers),
                 certificate=saved.cert.read_bytes(),
                 authorities=saved.ca.read_bytes(),
             )

@@ -17,7 +17,9 @@ if TYPE_CHECKING:
 __all__ = ["add_arguments", "run"]
 
 MOVES_MAX: Final = 10_000
-_TIME_WINDOW: Final = re.compile(r"([01]?\d|2[0-3]):([0-5]\d)-([01]?\d|2[0-3]):([0-5]\d)", re.ASCII)
+_TIME_WINDOW_PATTERN: Final = re.compile(
+    r"([01]?\d|2[0-3]):([0-5]\d)-([01]?\d|2[0-3]):([0-5]\d)", re.ASCII
+)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -64,15 +66,15 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if args.apply:
         import asyncio
 
-        return asyncio.run(_apply(args, context, goal))
+        return asyncio.run(_start_rebalancing(args, context, goal))
     if args.stop:
-        return _stop(context)
+        return _stop_rebalancing(context)
     if args.automatic:
-        return _set_automatic(context, _settings(args, goal))
-    return _show(args, context, goal)
+        return _set_automatic_mode(context, _settings(args, goal))
+    return _show_plan(args, context, goal)
 
 
-def _show(args: argparse.Namespace, context: Context, goal: RebalanceGoal) -> ExitCode:
+def _show_plan(args: argparse.Namespace, context: Context, goal: RebalanceGoal) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.settings import OutputFormat
     from dray.cli.views.changes import PlanView
@@ -85,7 +87,9 @@ def _show(args: argparse.Namespace, context: Context, goal: RebalanceGoal) -> Ex
     return ExitCode.CONVERGED
 
 
-async def _apply(args: argparse.Namespace, context: Context, goal: RebalanceGoal) -> ExitCode:
+async def _start_rebalancing(
+    args: argparse.Namespace, context: Context, goal: RebalanceGoal
+) -> ExitCode:
     from dray.cli.connection import connected
     from dray.cli.wait.rebalanced import finish
 
@@ -97,7 +101,7 @@ async def _apply(args: argparse.Namespace, context: Context, goal: RebalanceGoal
         return await finish(client, context, reply.run_id, args.timeout)
 
 
-def _stop(context: Context) -> ExitCode:
+def _stop_rebalancing(context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.text import pluralize
 
@@ -106,12 +110,12 @@ def _stop(context: Context) -> ExitCode:
         run = (await client.get_rebalancing()).run
         return len(run.moves) if run is not None else 0
 
-    left = ask(context, stop)
-    print(f"no more moves start; {pluralize(left, 'task')} still moving", file=context.out)
+    moving_count = ask(context, stop)
+    print(f"no more moves start; {pluralize(moving_count, 'task')} still moving", file=context.out)
     return ExitCode.CONVERGED
 
 
-def _set_automatic(context: Context, settings: RebalanceSettings) -> ExitCode:
+def _set_automatic_mode(context: Context, settings: RebalanceSettings) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.text import enum_name
 
@@ -128,7 +132,7 @@ def _settings(args: argparse.Namespace, goal: RebalanceGoal) -> RebalanceSetting
     mode = RebalanceMode[args.automatic.upper()]
     if not args.between:
         return RebalanceSettings(mode, goal)
-    matched = _TIME_WINDOW.fullmatch(args.between)
+    matched = _TIME_WINDOW_PATTERN.fullmatch(args.between)
     numbers = [] if matched is None else [int(number) for number in matched.groups()]
     if not numbers or numbers[:2] == numbers[2:]:
         raise UsageError(

@@ -29,10 +29,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Restart the services, and wait until they run again."""
     import asyncio
 
-    return asyncio.run(_restart(args, context))
+    return asyncio.run(_restart_services(args, context))
 
 
-async def _restart(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _restart_services(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import parse_services
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView

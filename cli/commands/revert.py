@@ -37,11 +37,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Revert the service or the project, and wait for it to converge."""
     import asyncio
 
-    revert = _revert_project if args.service is None else _revert
+    revert = _revert_project if args.service is None else _revert_service
     return asyncio.run(revert(args, context))
 
 
-async def _revert(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView

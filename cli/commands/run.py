@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 __all__ = ["add_arguments", "run"]
 
 _KEEPALIVE_COMMAND: Final = ("sleep", "86400")  # keeps the container alive for an interactive exec
-_SIGTERM_STATUS: Final = 128 + 15  # as shells report it
+_SIGTERM_EXIT_STATUS: Final = 128 + 15  # as shells report it
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -79,7 +79,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
     try:
         return asyncio.run(_run_service(args, context))
     except asyncio.CancelledError:
-        return _SIGTERM_STATUS
+        return _SIGTERM_EXIT_STATUS
 
 
 async def _run_service(args: argparse.Namespace, context: Context) -> int:
@@ -130,7 +130,7 @@ async def _run_interactive(
     has_tty = not args.no_tty and sys.stdin.isatty() and sys.stdout.isatty()
     start = ExecStart(
         TaskTarget(project=project, service=name),
-        tuple(_entrypoint(args) + args.command),
+        tuple(_parse_entrypoint(args) + args.command),
         tty=has_tty,
         stdin=True,
         size=terminal_size() if has_tty else None,
@@ -148,7 +148,7 @@ def _build_run_options(
     from dray.views import RunOptions
 
     environment = dict(context.settings.environment)
-    command, entrypoint = tuple(args.command), tuple(_entrypoint(args))
+    command, entrypoint = tuple(args.command), tuple(_parse_entrypoint(args))
     if is_inside and not (command or entrypoint):
         raise UsageError("-i and -t need a command", hint="dray run -it SERVICE sh")
     if is_inside:
@@ -168,7 +168,7 @@ def _build_run_options(
     )
 
 
-def _entrypoint(args: argparse.Namespace) -> list[str]:
+def _parse_entrypoint(args: argparse.Namespace) -> list[str]:
     import shlex
 
     try:

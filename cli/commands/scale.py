@@ -26,16 +26,16 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Scale the services, and wait for them to converge."""
     import asyncio
 
-    return asyncio.run(_scale(args, context))
+    return asyncio.run(_scale_services(args, context))
 
 
-async def _scale(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _scale_services(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import connected
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import finish
     from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
 
-    project, replicas = _parse_scales(args, context)
+    project, replicas = _parse_replica_counts(args, context)
     async with connected(context) as client:
         stopped = [name for name, count in replicas.items() if not count and not args.detach]
         tasks = await list_tasks_to_stop(client, project, stopped)
@@ -45,7 +45,7 @@ async def _scale(args: argparse.Namespace, context: Context) -> ExitCode:
         return status or await confirm_stopped(client, context, tasks)
 
 
-def _parse_scales(args: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:
+def _parse_replica_counts(args: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:
     from dray.cli.command_line.targets import parse_target
     from dray.cli.exit_status import UsageError
 

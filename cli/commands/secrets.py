@@ -45,10 +45,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    return _ACTIONS[args.action](args, context)
+    return _HANDLERS_BY_ACTION[args.action](args, context)
 
 
-def _list(args: argparse.Namespace, context: Context) -> ExitCode:
+def _list_secrets(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.secrets import SecretsView, list_secrets
     from dray.clock import SystemClock
@@ -81,7 +81,7 @@ async def _fetch_projects(client: Client, project: str) -> list[GetProjectRespon
     return replies
 
 
-def _show(_args: argparse.Namespace, context: Context) -> ExitCode:
+def _show_encryption_keys(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.secrets_keys import SecretsKeysView
     from dray.clock import SystemClock
@@ -91,7 +91,7 @@ def _show(_args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _rotate(args: argparse.Namespace, context: Context) -> ExitCode:
+def _rotate_encryption_key(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
 
     if args.finish:
@@ -107,8 +107,8 @@ def _rotate(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-_ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
-    "ls": _list,
-    "show": _show,
-    "rotate": _rotate,
+_HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
+    "ls": _list_secrets,
+    "show": _show_encryption_keys,
+    "rotate": _rotate_encryption_key,
 }

@@ -32,8 +32,8 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.host.supervision.services import detect_services
 
     layout = Layout()
-    former = read_legacy_node(layout)
-    if former is None:
+    legacy = read_legacy_node(layout)
+    if legacy is None:
         raise FailedPrecondition(
             "this machine has no node in a cluster with an etcd of its own",
             hint="`dray init` makes a cluster that has certificates from the start",
@@ -43,11 +43,11 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
 
     async def secure() -> tuple[str, str, str, tuple[str, ...]]:
         setup = Setup(layout, detect_services(layout), context.warn)
-        place = HostOptions(former.name, former.address, former.docker_host)
-        made = await setup.secure(former, place)
-        await asyncio.to_thread(save_admin, contexts, made, place.name)
-        missing = await setup.wait_for_rejoined_nodes(made)
-        return made.address, *await setup.tokens(made), missing
+        options = HostOptions(legacy.name, legacy.address, legacy.docker_host)
+        created = await setup.secure(legacy, options)
+        await asyncio.to_thread(save_admin, contexts, created, options.name)
+        missing = await setup.wait_for_rejoined_nodes(created)
+        return created.address, *await setup.tokens(created), missing
 
     address, worker, manager, missing = asyncio.run(secure())
     lines = [

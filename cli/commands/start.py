@@ -25,10 +25,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import parse_services
 
     project, names = parse_services(args.services, args, context)
-    return asyncio.run(_start(args, context, project, names))
+    return asyncio.run(_start_services(args, context, project, names))
 
 
-async def _start(
+async def _start_services(
     args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
     from dray.cli.commands.stop import scale, select_services
@@ -38,9 +38,9 @@ async def _start(
     from dray.model import JOB_KINDS, ServiceModeKind
 
     async with connected(context) as client:
-        found = await select_services(client, project, names)
+        services = await select_services(client, project, names)
         for name in names:
-            spec = found[name].record.spec
+            spec = services[name].record.spec
             kind = spec.mode.kind
             if spec.is_stopped:
                 continue
@@ -50,15 +50,19 @@ async def _start(
                 context.warn(f"{name} is not changed: it is a job; {hint}")
             elif kind is not ServiceModeKind.REPLICATED:
                 context.warn(f"{name} is not changed: it runs on every node")
-        off = [each.record for each in found.values() if each.record.spec.is_stopped]
+        stopped_records = [
+            service.record for service in services.values() if service.record.spec.is_stopped
+        ]
         before = {
-            each.spec.name: await _last_replica_count(client, project, each.spec.name)
-            for each in off
+            record.spec.name: await _last_nonzero_replica_count(client, project, record.spec.name)
+            for record in stopped_records
         }
         if names:  # whoever names one that never ran wants it to run
             wanted = {name: number or 1 for name, number in before.items()}
         else:
-            stopped = _last_stopped([each for each in off if before[each.spec.name]])
+            stopped = _most_recently_stopped(
+                [record for record in stopped_records if before[record.spec.name]]
+            )
             wanted = {name: number for name, number in before.items() if name in stopped}
             for name in (name for name, number in before.items() if number and name not in stopped):
                 hint = f"`dray start {project}/{name}` starts it"
@@ -67,7 +71,7 @@ async def _start(
         # Exit code 0 says that they run, also of services that were not stopped.
         active = {
             name: service.record.revision
-            for name, service in found.items()
+            for name, service in services.items()
             if service.record.spec.mode.kind is ServiceModeKind.REPLICATED
             and not service.record.spec.is_stopped
             and not service.is_converged
@@ -78,16 +82,18 @@ async def _start(
         return await wait_for(client, context, project, progress, args.timeout)
 
 
-def _last_stopped(off: Iterable[ServiceRecord]) -> set[str]:
+def _most_recently_stopped(stopped_records: Iterable[ServiceRecord]) -> set[str]:
     """Return the stopped services that the most recent call scaled to zero.
 
     The others may be off on purpose: by `dray scale` or by their file.
     """
-    by_age = sorted(off, key=lambda record: record.created_unix_s)
-    return {each.spec.name for each in by_age if each.request_id == by_age[-1].request_id}
+    by_age = sorted(stopped_records, key=lambda record: record.created_unix_s)
+    return {record.spec.name for record in by_age if record.request_id == by_age[-1].request_id}
 
 
-async def _last_replica_count(client: Client, project: str, service: str) -> int:
+async def _last_nonzero_replica_count(client: Client, project: str, service: str) -> int:
     """Return how many replicas a service had when it last had any; 0: never."""
     revisions = (await client.list_revisions(project, service)).revisions
-    return next((each.spec.mode.replicas for each in revisions if each.spec.mode.replicas), 0)
+    return next(
+        (revision.spec.mode.replicas for revision in revisions if revision.spec.mode.replicas), 0
+    )

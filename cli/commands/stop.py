@@ -28,10 +28,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import parse_services
 
     project, names = parse_services(args.services, args, context)
-    return asyncio.run(_stop(args, context, project, names))
+    return asyncio.run(_stop_services(args, context, project, names))
 
 
-async def _stop(
+async def _stop_services(
     args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
     from dray.cli.connection import connected
@@ -39,14 +39,14 @@ async def _stop(
     from dray.cli.wait.stopped import confirm_stopped, list_tasks_to_stop
 
     async with connected(context) as client:
-        runs, others = await _split_names(client, context, project, names)
+        runs, others = await _split_run_and_service_names(client, context, project, names)
         services = await select_services(client, project, others) if others or not names else {}
         stoppable, is_partial = _select_stoppable(context, project, services)
         tasks = [] if args.detach else await list_tasks_to_stop(client, project)
         view = await _scale_to_zero(client, context, project, stoppable)
         if not names:  # listed only now, when no schedule can start another one
             runs = await _list_scheduled_runs(client, project, stoppable)
-        await _end_runs(client, context, project, runs)
+        await _stop_runs(client, context, project, runs)
         status = ExitCode.CONVERGED
         if view is not None:
             status = await finish(client, context, args, project, view)
@@ -55,7 +55,9 @@ async def _stop(
         if not args.detach:
             stopped = {*stoppable, *runs}
             tasks = [task for task in tasks if task.slot.service in stopped]
-            status = status or await _wait_for_runs(client, context, project, runs, args.timeout)
+            status = status or await _wait_for_runs_to_stop(
+                client, context, project, runs, args.timeout
+            )
             status = status or await confirm_stopped(client, context, tasks)
     return status or (ExitCode.REFUSED if names and is_partial else ExitCode.CONVERGED)
 
@@ -108,7 +110,7 @@ async def _scale_to_zero(
     return ChangesView(project, reply.revision, reply.services)
 
 
-async def _split_names(
+async def _split_run_and_service_names(
     client: Client, context: Context, project: str, names: list[str]
 ) -> tuple[list[str], list[str]]:
     """Return the active runs that `names` mean, and the remaining names.
@@ -164,7 +166,7 @@ def _active_runs(job: Job) -> list[Run]:
     return [run for run in job.runs if run.number and run.exit_code is None]
 
 
-async def _end_runs(client: Client, context: Context, project: str, runs: list[str]) -> None:
+async def _stop_runs(client: Client, context: Context, project: str, runs: list[str]) -> None:
     from dray.errors import NotFound
 
     for name in runs:
@@ -173,7 +175,7 @@ async def _end_runs(client: Client, context: Context, project: str, runs: list[s
         context.warn(f"stopping {name}")
 
 
-async def _wait_for_runs(
+async def _wait_for_runs_to_stop(
     client: Client, context: Context, project: str, runs: list[str], timeout_s: float
 ) -> ExitCode:
     import asyncio
@@ -207,12 +209,12 @@ async def select_services(client: Client, project: str, names: list[str]) -> dic
     from dray.errors import NotFound
 
     listed = (await client.list_services(project)).services
-    found = {each.record.spec.name: each for each in listed}
-    if missing := [name for name in names if name not in found]:
+    services = {service.record.spec.name: service for service in listed}
+    if missing := [name for name in names if name not in services]:
         raise NotFound(f"there is no service {project}/{missing[0]}", hint="see `dray ps`")
-    if not found:
+    if not services:
         raise NotFound(f"there is no project {project} with services", hint="see `dray ls`")
-    return {name: found[name] for name in names or sorted(found)}
+    return {name: services[name] for name in names or sorted(services)}
 
 
 async def scale(

@@ -49,10 +49,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    return _usage(args, context) if args.action == "df" else _prune(args, context)
+    return (
+        _show_disk_usage(args, context)
+        if args.action == "df"
+        else _prune_unused_data(args, context)
+    )
 
 
-def _usage(args: argparse.Namespace, context: Context) -> ExitCode:
+def _show_disk_usage(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import DiskView
@@ -64,7 +68,7 @@ def _usage(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _prune(args: argparse.Namespace, context: Context) -> ExitCode:
+def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
     """List what would be removed, ask for confirmation, and remove exactly that."""
     import sys
 

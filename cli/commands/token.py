@@ -67,22 +67,22 @@ def _add_create_options(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    return _ACTIONS[args.action or "create"](args, context)
+    return _HANDLERS_BY_ACTION[args.action or "create"](args, context)
 
 
-def _create(args: argparse.Namespace, context: Context) -> ExitCode:
+def _create_token(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.access.tokens import create_token, read_ca_key
     from dray.cli.connection import ask
     from dray.views import TokenKind
 
     user = getattr(args, "user", "")
     kind = TokenKind.MANAGER if getattr(args, "manager", False) else TokenKind.WORKER
-    authority = read_ca_key(context)
-    made = ask(
+    ca_key = read_ca_key(context)
+    created = ask(
         context,
         lambda client: create_token(
             client,
-            authority,
+            ca_key,
             TokenKind.USER if user else kind,
             user=user,
             ttl_s=getattr(args, "ttl", None),
@@ -90,9 +90,9 @@ def _create(args: argparse.Namespace, context: Context) -> ExitCode:
             hosts=context.settings.hosts,
         ),
     )
-    print(made.text, file=context.out, flush=True)
+    print(created.text, file=context.out, flush=True)
     if context.err.isatty():
-        show_command(made, context)
+        show_command(created, context)
     return ExitCode.CONVERGED
 
 
@@ -101,13 +101,13 @@ def show_command(made: CreatedToken, context: Context) -> None:
     from dray.cli.views.text import format_age
 
     token = made.token
-    left = {None: "", 1: ", once"}.get(token.uses_left, f", {token.uses_left} times")
+    uses_text = {None: "", 1: ", once"}.get(token.uses_left, f", {token.uses_left} times")
     validity = format_age(token.created_unix_s, token.expires_unix_s)
-    print(f"run on the other machine, within {validity}{left}:", file=context.err)
+    print(f"run on the other machine, within {validity}{uses_text}:", file=context.err)
     print(f"  {made.command}", file=context.err)
 
 
-def _list(_args: argparse.Namespace, context: Context) -> ExitCode:
+def _list_tokens(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.access import TokensView
     from dray.clock import SystemClock
@@ -117,7 +117,7 @@ def _list(_args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
+def _revoke_tokens(args: argparse.Namespace, context: Context) -> ExitCode:
     from functools import partial
 
     from dray.cli.connection import ask
@@ -129,8 +129,8 @@ def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-_ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
-    "create": _create,
-    "ls": _list,
-    "rm": _remove,
+_HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
+    "create": _create_token,
+    "ls": _list_tokens,
+    "rm": _revoke_tokens,
 }

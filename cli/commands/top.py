@@ -36,11 +36,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
             return asyncio.run(show(context, project, PageKind.USE))
         context.warn(f"this is a snapshot; to follow it live: {INSTALL_COMMAND}")
-    ask(context, lambda client: _print(client, context, project))
+    ask(context, lambda client: _print_usage_snapshot(client, context, project))
     return ExitCode.CONVERGED
 
 
-async def _print(client: Client, context: Context, project: str) -> None:
+async def _print_usage_snapshot(client: Client, context: Context, project: str) -> None:
     from rich.console import Console
 
     from dray.cli.console.top import screen

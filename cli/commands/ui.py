@@ -81,23 +81,23 @@ async def show(context: Context, project: str, kind: PageKind) -> ExitCode:
     from dray.cli.ui.core.cluster import ClusterState
     from dray.cli.ui.following import follow_cluster
 
-    settings, cluster, known = context.settings, ClusterState(), asyncio.Event()
+    settings, cluster, has_snapshot = context.settings, ClusterState(), asyncio.Event()
 
     def told() -> None:
         if cluster.is_known:
-            known.set()
+            has_snapshot.set()
 
     async with connected(context) as client:
         following = asyncio.create_task(follow_cluster(cluster, client, project, told), name="news")
-        answer = asyncio.create_task(client.get_cluster_info(), name="first answer")
+        cluster_info = asyncio.create_task(client.get_cluster_info(), name="first answer")
         try:
             await asyncio.sleep(REQUEST_FLUSH_S)
             from dray.cli.ui.core.session import Session  # overlaps the cluster's response
             from dray.cli.ui.startup_screen import StartupScreen
 
             session = Session(project, kind, cluster)
-            with StartupScreen(session, is_color=settings.is_color) as opening:
-                await _show_while_importing(opening, known, answer)
+            with StartupScreen(session, is_color=settings.is_color) as startup_screen:
+                await _draw_while_importing_textual(startup_screen, has_snapshot, cluster_info)
                 from dray.cli.ui.app import ClusterApp
 
                 await ClusterApp(
@@ -105,34 +105,36 @@ async def show(context: Context, project: str, kind: PageKind) -> ExitCode:
                     client,
                     news=following,
                     access=_connection_flags(settings),
-                    begins=opening.hand_over,
+                    begins=startup_screen.hand_over,
                     is_color=settings.is_color,
                 ).run_async()
         finally:
             following.cancel()
-            answer.cancel()
-            await asyncio.wait([following, answer])
+            cluster_info.cancel()
+            await asyncio.wait([following, cluster_info])
         if not following.cancelled() and (error := following.exception()) is not None:
             raise error
     return ExitCode.CONVERGED
 
 
-async def _show_while_importing(
-    opening: StartupScreen, known: asyncio.Event, answer: asyncio.Task[GetClusterInfoResponse]
+async def _draw_while_importing_textual(
+    startup_screen: StartupScreen,
+    has_snapshot: asyncio.Event,
+    cluster_info: asyncio.Task[GetClusterInfoResponse],
 ) -> None:
     """Show the cluster's state while the slower import of Textual is running.
 
     Raises:
         DrayError: No scheduler responds.
     """
-    opening.draw()
+    startup_screen.draw()
     with suppress(TimeoutError):  # the import would slow the first picture down
         async with asyncio.timeout(FIRST_SNAPSHOT_TIMEOUT_S):
-            await known.wait()
+            await has_snapshot.wait()
     importing = asyncio.create_task(asyncio.to_thread(import_module, "dray.cli.ui.app"))
-    waiting: set[asyncio.Task[Any]] = {importing, answer}
+    waiting: set[asyncio.Task[Any]] = {importing, cluster_info}
     while waiting:
-        opening.draw()
+        startup_screen.draw()
         done, waiting = await asyncio.wait(
             waiting, timeout=REDRAW_INTERVAL_S, return_when=asyncio.FIRST_COMPLETED
         )

@@ -96,7 +96,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> int:
     """Deploy the project, and follow its files if that is asked for."""
-    _check_pull(args)
+    _normalize_pull_flag(args)
     if not args.watch:
         return _deploy(args, context)
     from dray.cli.exit_status import UsageError
@@ -111,7 +111,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
     return watch(args, context, project, rules, _deploy)
 
 
-def _check_pull(args: argparse.Namespace) -> None:
+def _normalize_pull_flag(args: argparse.Namespace) -> None:
     """Treat a word after --pull that is not a policy as a service, as in `up --pull web`."""
     from dray.cli.exit_status import UsageError
 
@@ -169,16 +169,16 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
     request = dataclasses.replace(request, services=tuple(args.services))
     loaded = load(request, files)
     if isinstance(loaded, Rejected):
-        return _refuse(context, loaded.problems)
+        return _report_errors(context, loaded.problems)
     for problem in loaded.warnings:
         context.warn(f"warning: {problem}")
     if loaded.refusals:
-        return _refuse(context, loaded.refusals)
+        return _report_errors(context, loaded.refusals)
     for problem in loaded.ignored:
         context.warn(f"ignored: {problem}")
-    loaded = _with_local_files(args, context, loaded, request)
+    loaded = _with_local_file_copies(args, context, loaded, request)
     if loaded.refusals:
-        return _refuse(context, loaded.refusals)
+        return _report_errors(context, loaded.refusals)
     in_file = frozenset(service.name for service in loaded.project.services)
     loaded = _select_services(args, loaded)
     images: dict[str, str] = {}
@@ -207,7 +207,7 @@ def _select_services(args: argparse.Namespace, loaded: Loaded) -> Loaded:
     return dataclasses.replace(loaded, project=scaled(project, dict(args.scales)), builds=builds)
 
 
-def _with_local_files(
+def _with_local_file_copies(
     args: argparse.Namespace, context: Context, loaded: Loaded, request: LoadRequest
 ) -> Loaded:
     """Return the project with copies of the files that nodes lack, or with refusals."""
@@ -233,10 +233,10 @@ def _with_local_files(
 
 def add_source_position(error: DrayError, loaded: Loaded) -> None:
     """Prefix the cluster's error with the file and line, if it names a Compose field."""
-    error.message = _position_prefix(loaded, error.context.get("field", "")) + error.message
+    error.message = _source_position_prefix(loaded, error.context.get("field", "")) + error.message
 
 
-def _position_prefix(loaded: Loaded, field: str) -> str:
+def _source_position_prefix(loaded: Loaded, field: str) -> str:
     """Return a field's position in the file as a message prefix; empty if unknown."""
     from dray.compose import Position
     from dray.compose.parse.tree import mark_at
@@ -249,7 +249,7 @@ def _position_prefix(loaded: Loaded, field: str) -> str:
     return f"{Position(*mark)}: " if mark and steps[0] in loaded.config else ""
 
 
-def _refuse(context: Context, problems: tuple[Problem, ...]) -> ExitCode:
+def _report_errors(context: Context, problems: tuple[Problem, ...]) -> ExitCode:
     for problem in problems:
         context.warn(str(problem))
     context.warn("nothing was changed")
@@ -299,12 +299,12 @@ async def _apply(
     from dray.client import Write
 
     project = loaded.project
-    credentials = await asyncio.to_thread(_registry_logins, context, project)
+    credentials = await asyncio.to_thread(_read_registry_credentials, context, project)
     async with connected(context) as client:
-        await _warn_of_host_names(client, context, loaded)
+        await _warn_about_unresolved_hosts(client, context, loaded)
         project = await pin_images(client, project, credentials, context.warn, pull=args.pull)
         if not args.dry_run:
-            await _prepare(client, context, project, built, credentials)
+            await _run_preflight_steps(client, context, project, built, credentials)
         reply = await retry_after_removal(
             client,
             context,
@@ -328,7 +328,7 @@ async def _apply(
         changes = _warn_about_orphans(context, project.name, reply.services, in_file)
         reply = dataclasses.replace(reply, services=tuple(changes))
         if args.dry_run:
-            return _show_plan(context, project, reply)
+            return _print_dry_run_plan(context, project, reply)
         view = ChangesView(project.name, reply.revision, reply.services)
         await warn_about_overwritten(client, context, project.name, reply.services, read_ago_s)
         status = await finish(client, context, args, project.name, view)
@@ -338,7 +338,7 @@ async def _apply(
         return ExitCode.REFUSED if is_replaced else status
 
 
-def _registry_logins(context: Context, project: ProjectSpec) -> dict[str, bytes]:
+def _read_registry_credentials(context: Context, project: ProjectSpec) -> dict[str, bytes]:
     """Return the local credentials for a project's registries. Blocking."""
     from dray.access.registry_logins import credentials_of
     from dray.images import registry_of
@@ -347,18 +347,18 @@ def _registry_logins(context: Context, project: ProjectSpec) -> dict[str, bytes]
     return credentials_of(registries, dict(context.settings.environment), context.warn)
 
 
-async def _warn_of_host_names(client: Client, context: Context, loaded: Loaded) -> None:
+async def _warn_about_unresolved_hosts(client: Client, context: Context, loaded: Loaded) -> None:
     """Warn about host names that do not resolve to the cluster."""
     services = loaded.project.services
     if any(service.dray.ingress for service in services):
         from dray.cli.compose.host_names import host_warnings
 
         for service, reason in await host_warnings(client, services):
-            position = _position_prefix(loaded, f"services.{service}.x-dray.ingress")
+            position = _source_position_prefix(loaded, f"services.{service}.x-dray.ingress")
             context.warn(f"warning: {position}{reason}")
 
 
-async def _prepare(
+async def _run_preflight_steps(
     client: Client,
     context: Context,
     project: ProjectSpec,
@@ -376,7 +376,9 @@ async def _prepare(
     await prepull_images(client, context, project, credentials)
 
 
-def _show_plan(context: Context, spec: ProjectSpec, reply: ApplyProjectResponse) -> ExitCode:
+def _print_dry_run_plan(
+    context: Context, spec: ProjectSpec, reply: ApplyProjectResponse
+) -> ExitCode:
     from dray.cli.settings import OutputFormat
     from dray.cli.views.changes import PlanView, change_lines, pending_lines, update_lines
     from dray.views import PlannedActionKind

@@ -51,7 +51,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         )
         action.add_argument(
             "--cpus",
-            type=_cpu_millis,
+            type=_parse_cpu_quota,
             metavar="N",
             help=(
                 "quota: CPUs that their projects can reserve together, for example 8 or 0.5; "
@@ -59,11 +59,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             ),
         )
         action.add_argument(
-            "--memory", type=_memory_bytes, metavar="SIZE", help="quota: memory, for example 16g"
+            "--memory",
+            type=_parse_memory_quota,
+            metavar="SIZE",
+            help="quota: memory, for example 16g",
         )
         action.add_argument(
             "--replicas",
-            type=_replicas,
+            type=_parse_replica_quota,
             metavar="N",
             help="quota: replicas, whatever they reserve",
         )
@@ -72,25 +75,25 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     remove.add_argument("names", nargs="+", metavar="NAME")
 
 
-def _cpu_millis(text: str) -> int:
+def _parse_cpu_quota(text: str) -> int:
     from dray.units import parse_cpus
 
-    return _parse_amount(text, parse_cpus)
+    return _parse_quota_amount(text, parse_cpus)
 
 
-def _memory_bytes(text: str) -> int:
+def _parse_memory_quota(text: str) -> int:
     from dray.units import parse_bytes
 
-    return _parse_amount(text, parse_bytes)
+    return _parse_quota_amount(text, parse_bytes)
 
 
-def _replicas(text: str) -> int:
+def _parse_replica_quota(text: str) -> int:
     if text != _NO_LIMIT_WORD and not (text.isascii() and text.isdecimal() and len(text) <= 9):
         raise argparse.ArgumentTypeError(f"{text[:40]!r} is not a number of replicas")
-    return _parse_amount(text, int)
+    return _parse_quota_amount(text, int)
 
 
-def _parse_amount(text: str, parse: Callable[[str], int]) -> int:
+def _parse_quota_amount(text: str, parse: Callable[[str], int]) -> int:
     """Return an amount; `_NO_LIMIT` for "any", which removes the limit."""
     try:
         return _NO_LIMIT if text == _NO_LIMIT_WORD else parse(text)
@@ -100,10 +103,10 @@ def _parse_amount(text: str, parse: Callable[[str], int]) -> int:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    return _ACTIONS[args.action](args, context)
+    return _HANDLERS_BY_ACTION[args.action](args, context)
 
 
-def _add(args: argparse.Namespace, context: Context) -> ExitCode:
+def _add_user(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.access.tokens import create_token, read_ca_key
     from dray.cli.connection import ask
     from dray.cli.views.access import describe_permissions
@@ -112,7 +115,7 @@ def _add(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.errors import AlreadyExists, RevisionConflict
     from dray.views import Role, TokenKind, User
 
-    authority = read_ca_key(context)
+    ca_key = read_ca_key(context)
     role, projects = Role[args.role.upper()], tuple(args.projects or ())
     user = User(args.name, role, projects, quota=_updated_quota(args, None))
 
@@ -126,18 +129,18 @@ def _add(args: argparse.Namespace, context: Context) -> ExitCode:
                 f"`dray token --user {user.name}` lets them log in again",
             ) from error
         hosts = context.settings.hosts
-        made = await create_token(client, authority, TokenKind.USER, user=user.name, hosts=hosts)
-        return made, stored
+        created = await create_token(client, ca_key, TokenKind.USER, user=user.name, hosts=hosts)
+        return created, stored
 
-    made, stored = ask(context, add)
-    validity = format_age(made.token.created_unix_s, made.token.expires_unix_s)
-    may = describe_permissions(stored)
-    context.warn(f"{user.name} may {may}. To log in, once, within {validity}:")
-    print(made.command, file=context.out)
+    created, stored = ask(context, add)
+    validity = format_age(created.token.created_unix_s, created.token.expires_unix_s)
+    permissions = describe_permissions(stored)
+    context.warn(f"{user.name} may {permissions}. To log in, once, within {validity}:")
+    print(created.command, file=context.out)
     return ExitCode.CONVERGED
 
 
-def _set(args: argparse.Namespace, context: Context) -> ExitCode:
+def _update_user(args: argparse.Namespace, context: Context) -> ExitCode:
     import dataclasses
 
     from dray.cli.connection import ask
@@ -152,17 +155,17 @@ def _set(args: argparse.Namespace, context: Context) -> ExitCode:
 
     async def change(client: Client) -> User:
         users = (await client.list_users()).users
-        known = next((user for user in users if user.name == args.name), None)
-        if known is None:
+        current = next((user for user in users if user.name == args.name), None)
+        if current is None:
             raise NotFound(
                 f"there is no user {args.name}",
                 hint=f"`dray user add {args.name} --role ROLE` adds them",
             )
-        role = Role[args.role.upper()] if args.role else known.role
-        kept = known.projects if role is Role.DEPLOYER else ()
+        role = Role[args.role.upper()] if args.role else current.role
+        kept = current.projects if role is Role.DEPLOYER else ()
         projects = kept if args.projects is None else tuple(args.projects)
-        quota = _updated_quota(args, known.quota if role is known.role else None)
-        wanted = dataclasses.replace(known, role=role, projects=projects, quota=quota)
+        quota = _updated_quota(args, current.quota if role is current.role else None)
+        wanted = dataclasses.replace(current, role=role, projects=projects, quota=quota)
         return (await client.set_user(wanted)).user or wanted
 
     print(_describe_user(ask(context, change)), file=context.out)
@@ -175,7 +178,7 @@ def _describe_user(user: User) -> str:
     return f"user {user.name}: may {describe_permissions(user)}"
 
 
-def _updated_quota(args: argparse.Namespace, known: Quota | None) -> Quota | None:
+def _updated_quota(args: argparse.Namespace, current: Quota | None) -> Quota | None:
     """Return a quota updated from the command line; None if neither sets a limit."""
     import dataclasses
 
@@ -191,10 +194,10 @@ def _updated_quota(args: argparse.Namespace, known: Quota | None) -> Quota | Non
         for name, amount in flags.items()
         if amount is not None
     }
-    return dataclasses.replace(known or Quota(), **changes) if changes else known
+    return dataclasses.replace(current or Quota(), **changes) if changes else current
 
 
-def _list(_args: argparse.Namespace, context: Context) -> ExitCode:
+def _list_users(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.views.access import UsersView
     from dray.clock import SystemClock
@@ -204,7 +207,7 @@ def _list(_args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
+def _remove_users(args: argparse.Namespace, context: Context) -> ExitCode:
     from functools import partial
 
     from dray.cli.connection import ask
@@ -216,9 +219,9 @@ def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-_ACTIONS: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
-    "add": _add,
-    "set": _set,
-    "ls": _list,
-    "rm": _remove,
+_HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
+    "add": _add_user,
+    "set": _update_user,
+    "ls": _list_users,
+    "rm": _remove_users,
 }

@@ -48,7 +48,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     system = f"{platform.system().lower()}/{platform.machine()}"
     components = [ComponentVersion("client", __version__, platform.python_version(), system)]
-    if not args.client and _has_cluster(context.settings, args.timeout):
+    if not args.client and _is_cluster_configured_or_local(context.settings, args.timeout):
         from dray.cli.connection import ask
 
         try:
@@ -59,7 +59,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _has_cluster(settings: CliSettings, timeout_s: float) -> bool:
+def _is_cluster_configured_or_local(settings: CliSettings, timeout_s: float) -> bool:
     """Return whether a cluster is configured, or a scheduler listens at the default address.
 
     A plain socket is refused at once; gRPC is slow to import and retries.

@@ -85,16 +85,24 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     if args.action == "ls":
-        return _list(args, context)
+        return _list_volumes(args, context)
     if args.action == "recover":
         from dray.cli.storage.recovery import recover
 
-        return asyncio.run(recover(args, context, lambda text: _confirm(args, context, text)))
-    actions = {"cp": _copy, "backup": _backup, "restore": _restore, "move": _move, "rm": _remove}
+        return asyncio.run(
+            recover(args, context, lambda text: _require_confirmation(args, context, text))
+        )
+    actions = {
+        "cp": _copy_volume_files,
+        "backup": _back_up_volume,
+        "restore": _restore_volume,
+        "move": _move_volume,
+        "rm": _remove_volumes,
+    }
     return asyncio.run(actions[args.action](args, context))
 
 
-def _list(args: argparse.Namespace, context: Context) -> ExitCode:
+def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import ask
     from dray.cli.storage.core import volumes_of
     from dray.cli.storage.inventory import fetch_inventory
@@ -196,7 +204,7 @@ async def _find_one_volume(
     return VolumeTarget(node, volume.name, volume.project), volume
 
 
-async def _copy(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _copy_volume_files(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.commands.cp import copy_and_report, parse_copy_sides
     from dray.cli.connection import connected
     from dray.views import CopyOptions, TaskTarget
@@ -213,14 +221,14 @@ async def _copy(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-async def _backup(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _back_up_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     from dray.cli.connection import connected
     from dray.cli.storage.volume_copies import save
     from dray.cli.views.text import bytes_text
 
-    path = await asyncio.to_thread(_require_new_path, args.file)
+    path = await asyncio.to_thread(_require_nonexistent_path, args.file)
     async with connected(context) as client:
         target, volume = await _find_one_volume(client, context, args, args.volume)
         if volume.users:
@@ -235,7 +243,7 @@ async def _backup(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-def _require_new_path(name: str) -> Path:
+def _require_nonexistent_path(name: str) -> Path:
     from pathlib import Path
 
     path = Path(name).absolute()
@@ -253,7 +261,7 @@ def _unused_backup_path(name: str) -> Path:
     return next(path for path in (Path(name).absolute() for name in names) if not path.exists())
 
 
-async def _restore(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     """Check the backup, save what the volume has, and only then replace it."""
     import asyncio
     from pathlib import Path
@@ -277,7 +285,9 @@ async def _restore(args: argparse.Namespace, context: Context) -> ExitCode:
             )
         await check_node(client, target)
         before = await asyncio.to_thread(_unused_backup_path, f"{volume.name}-before-restore")
-        _confirm(args, context, f"Replace the data of {args.volume} on {target.node} by {size}?")
+        _require_confirmation(
+            args, context, f"Replace the data of {args.volume} on {target.node} by {size}?"
+        )
         await save(client, target, before)
         print(f"the old data is in {before}", file=context.out, flush=True)
         try:
@@ -290,7 +300,7 @@ async def _restore(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-async def _move(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     """Copy the volume, verify it, record the move, and only then remove the old copy."""
     import dataclasses
 
@@ -330,7 +340,7 @@ async def _move(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.CONVERGED
 
 
-async def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _remove_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import connected
     from dray.cli.storage.core import volume_display_name
     from dray.cli.views.text import bytes_text
@@ -352,7 +362,7 @@ async def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
             size = "" if volume.size_bytes is None else f", {bytes_text(volume.size_bytes)}"
             stale = " (stale copy)" if volume.is_stale else ""
             print(f"{volume_display_name(volume)} on {node}{size}{stale}", file=context.err)
-        _confirm(args, context, "Remove these volumes with all their data?")
+        _require_confirmation(args, context, "Remove these volumes with all their data?")
         problems = 0
         for node, volume in copies:
             async for result in client.remove_storage(node, StorageRemoval(volumes=(volume.name,))):
@@ -362,7 +372,7 @@ async def _remove(args: argparse.Namespace, context: Context) -> ExitCode:
     return ExitCode.REFUSED if problems else ExitCode.CONVERGED
 
 
-def _confirm(args: argparse.Namespace, context: Context, question: str) -> None:
+def _require_confirmation(args: argparse.Namespace, context: Context, question: str) -> None:
     """Ask for confirmation before data is lost.
 
     Raises:

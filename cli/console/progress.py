@@ -44,30 +44,32 @@ def progress_display(context: Context, progress: Progress) -> Iterator[Callable[
         file=context.err, no_color=not context.settings.is_color, highlight=False, markup=False
     )
     clock, spinner = SystemClock(), Spinner("dots")
-    started_s, is_over = clock.monotonic_s(), False
+    started_s, is_final = clock.monotonic_s(), False
 
     def draw() -> RenderableType:
-        passed_s = None if is_over else clock.monotonic_s() - started_s
+        elapsed_s = None if is_final else clock.monotonic_s() - started_s
         size = (console.width, console.height)
-        return _render_block(progress.service_progress(), spinner, size, clock.unix_s(), passed_s)
+        return _render_progress_block(
+            progress.service_progress(), spinner, size, clock.unix_s(), elapsed_s
+        )
 
     with Live(console=console, get_renderable=draw, refresh_per_second=REDRAWS_PER_S) as live:
         try:
             yield lambda _: live.refresh()
         finally:
-            is_over = True
+            is_final = True
 
 
-def progress_columns(standing: ServiceProgress, now_unix_s: float) -> tuple[str, str, str, str]:
+def progress_columns(status: ServiceProgress, now_unix_s: float) -> tuple[str, str, str, str]:
     """Return a service's name, bar, count and text; `now_unix_s` is the wall clock."""
-    share = standing.done / standing.desired if standing.desired else 0.0
+    share = status.done / status.desired if status.desired else 0.0
     filled = int(share * BAR_COLUMNS)  # full only when all are
     bar = "█" * filled + "░" * (BAR_COLUMNS - filled)
-    text = standing.text
-    left_s = math.ceil(standing.watched_until_unix_s - now_unix_s)
+    text = status.text
+    left_s = math.ceil(status.watched_until_unix_s - now_unix_s)
     if left_s > 0:
         text += f": {left_s} s left"
-    return standing.service, bar, f"{standing.done}/{standing.desired}", text
+    return status.service, bar, f"{status.done}/{status.desired}", text
 
 
 def fit_to_screen(
@@ -83,72 +85,78 @@ def fit_to_screen(
         rows_max: The available height.
         note_lines_max: The maximum number of note lines per service.
     """
-    notes = {
-        standing.service: _wrap_problems(standing, columns)[:note_lines_max] for standing in found
-    }
+    notes = {status.service: _wrap_problems(status, columns)[:note_lines_max] for status in found}
     shown: set[str] = set()
     rows = 0
-    for standing in sorted(found, key=lambda standing: standing.outcome.name == "CONVERGED"):
-        rows += 1 + len(notes[standing.service])
+    for status in sorted(found, key=lambda status: status.outcome.name == "CONVERGED"):
+        rows += 1 + len(notes[status.service])
         if rows > rows_max and shown:
             break
-        shown.add(standing.service)
-    kept = [(standing, notes[standing.service]) for standing in found if standing.service in shown]
+        shown.add(status.service)
+    kept = [(status, notes[status.service]) for status in found if status.service in shown]
     return kept, len(found) - len(kept)
 
 
-def _wrap_problems(standing: ServiceProgress, columns: int) -> list[str]:
+def _wrap_problems(status: ServiceProgress, columns: int) -> list[str]:
     """Return a service's problems, wrapped to the width."""
     width = max(columns - 1, 2 * len(_INDENT))
     return [
         line
-        for problem in standing.problems
+        for problem in status.problems
         for line in textwrap.wrap(
             problem, width, initial_indent=_INDENT, subsequent_indent=_INDENT + "  "
         )
     ]
 
 
-def _render_block(
-    standings: Sequence[ServiceProgress],
+def _render_progress_block(
+    statuses: Sequence[ServiceProgress],
     spinner: RenderableType,
     size: tuple[int, int],
     now_unix_s: float,
-    passed_s: float | None,
+    elapsed_s: float | None,
 ) -> RenderableType:
     """Render the progress block; `passed_s` is None for the final frame."""
     from rich.table import Table
     from rich.text import Text
 
     columns, lines = size
-    is_over = passed_s is None
-    limit = len(standings) + lines if is_over else NOTE_LINES_MAX
-    kept, left_out = fit_to_screen(standings, columns, max(1, lines - RESERVED_ROWS), limit)
-    parts = [progress_columns(standing, now_unix_s) for standing, _ in kept]
+    is_final = elapsed_s is None
+    limit = len(statuses) + lines if is_final else NOTE_LINES_MAX
+    kept, left_out = fit_to_screen(statuses, columns, max(1, lines - RESERVED_ROWS), limit)
+    parts = [progress_columns(status, now_unix_s) for status, _ in kept]
     widths = [max((len(part[column]) for part in parts), default=0) for column in range(3)]
     table = Table.grid(padding=(0, 1, 0, 0))
     table.add_column(width=1)
     table.add_column(no_wrap=True, overflow="ellipsis")
-    for (standing, notes), (service, bar, count, text) in zip(kept, parts, strict=True):
-        style = _STYLES[standing.outcome.name]
-        is_moving = standing.outcome.name == "PENDING" and not is_over
+    for (status, notes), (service, bar, count, text) in zip(kept, parts, strict=True):
+        style = _STYLE_BY_OUTCOME[status.outcome.name]
+        is_moving = status.outcome.name == "PENDING" and not is_final
         line = Text.assemble(
             (service.ljust(widths[0]), "bold"),
             ("  " + bar, style),
             f"  {count.ljust(widths[2])}  {text}",
         )
-        table.add_row(spinner if is_moving else Text(_MARKS[standing.outcome.name], style), line)
+        table.add_row(
+            spinner if is_moving else Text(_SYMBOL_BY_OUTCOME[status.outcome.name], style), line
+        )
         for note in notes:
             table.add_row("", Text(note[2:], "yellow"))
     if left_out:
         table.add_row("", Text(f"and {left_out} more", "dim"))
-    if passed_s is not None:
-        table.add_row("", Text(f"{passed_s:.0f} s   {_FOOTER}", "dim"))
+    if elapsed_s is not None:
+        table.add_row("", Text(f"{elapsed_s:.0f} s   {_FOOTER}", "dim"))
     return table
 
 
-_MARKS: Final = {"CONVERGED": "✔", "PENDING": "…", "ROLLED_BACK": "↩", "PAUSED": "✘", "FAILED": "✘"}
-_STYLES: Final = {
+_SYMBOL_BY_OUTCOME: Final = {
+    "CONVERGED": "✔",
+    "PENDING": "…",
+    "ROLLED_BACK": "↩",
+    "PAUSED": "✘",
+    "FAILED": "✘",
+}
+_STYLE_BY_OUTCOME: Final = {
     "CONVERGED": "green",
     "PENDING": "cyan",
     "ROLLED_BACK": "red",

@@ -18,12 +18,12 @@ __all__ = ["PIPE_WIDTH", "show", "show_plain", "to_rich_table", "write_table"]
 
 # The width used for pipes, so that nothing is wrapped or cut for a program.
 PIPE_WIDTH: Final = 10_000
-_WIDTH_DEFAULT: Final = 80  # for a terminal that reports no size
-_PLAIN_TERMINALS: Final = ("dumb", "unknown")
-_NO_VARIABLES: Final[Mapping[str, str]] = {}
+_DEFAULT_TERMINAL_WIDTH: Final = 80  # for a terminal that reports no size
+_UNSTYLED_TERM_NAMES: Final = ("dumb", "unknown")
+_EMPTY_ENVIRONMENT: Final[Mapping[str, str]] = {}
 _INDENT: Final = "    "
 # Bell, backspace and vertical movements, which rich takes out of what it prints as well.
-_CONTROL_CHARACTERS: Final = dict.fromkeys((7, 8, 11, 12, 13))
+_STRIPPED_CONTROL_CHARACTERS: Final = dict.fromkeys((7, 8, 11, 12, 13))
 
 
 def show(
@@ -32,7 +32,7 @@ def show(
     stream: TextIO,
     *,
     is_color: bool = True,
-    environment: Mapping[str, str] = _NO_VARIABLES,
+    environment: Mapping[str, str] = _EMPTY_ENVIRONMENT,
 ) -> None:
     """Write a view.
 
@@ -49,7 +49,7 @@ def show(
     if not stream.isatty():
         write_table(view.table(), stream, None)
         return
-    is_bold = is_color and environment.get("TERM") not in _PLAIN_TERMINALS
+    is_bold = is_color and environment.get("TERM") not in _UNSTYLED_TERM_NAMES
     width = _terminal_width(stream, environment.get("COLUMNS", ""))
     write_table(view.table(), stream, width, is_bold=is_bold)
 
@@ -76,13 +76,15 @@ def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: boo
         width: The terminal's width; None for a pipe, where each row keeps all its cells.
         is_bold: Whether the headings are bold.
     """
-    lines = _table_lines(table) if width is None else _fit_lines(table, width)
+    lines = _format_table_lines(table) if width is None else _fit_table_to_width(table, width)
     if lines is None or _line_width(lines) > PIPE_WIDTH:
-        _console(stream, width or PIPE_WIDTH, is_color=is_bold).print(to_rich_table(table))
+        _make_rich_console(stream, width or PIPE_WIDTH, is_color=is_bold).print(
+            to_rich_table(table)
+        )
         return
     if is_bold:
         lines[0] = f"\x1b[1m{lines[0]}\x1b[0m"
-    stream.write("".join(f"{line}\n" for line in lines).translate(_CONTROL_CHARACTERS))
+    stream.write("".join(f"{line}\n" for line in lines).translate(_STRIPPED_CONTROL_CHARACTERS))
 
 
 def _terminal_width(terminal: TextIO, override: str) -> int:
@@ -95,28 +97,28 @@ def _terminal_width(terminal: TextIO, override: str) -> int:
     ):
         return int(override)
     try:
-        return os.get_terminal_size(terminal.fileno()).columns or _WIDTH_DEFAULT
+        return os.get_terminal_size(terminal.fileno()).columns or _DEFAULT_TERMINAL_WIDTH
     except (OSError, ValueError):
-        return _WIDTH_DEFAULT
+        return _DEFAULT_TERMINAL_WIDTH
 
 
-def _fit_lines(table: Table, width: int) -> list[str] | None:
+def _fit_table_to_width(table: Table, width: int) -> list[str] | None:
     """Return a table's lines for a terminal; None if cells have to be wrapped.
 
     A table that is too wide first moves its notes column below the rows, then drops optional
     columns one by one.
     """
-    lines = _table_lines(table)
+    lines = _format_table_lines(table)
     if lines is not None and _line_width(lines) <= width:
         return lines
     if not table.has_notes:
         return None
     columns = list(range(len(table.columns) - 1))
     for name in ("", *table.optional):
-        columns = [at for at in columns if table.columns[at] != name]
-        names = tuple(table.columns[at] for at in columns)
-        lines = _table_lines(
-            Table(names, tuple(tuple(row[at] for at in columns) for row in table.rows))
+        columns = [index for index in columns if table.columns[index] != name]
+        names = tuple(table.columns[index] for index in columns)
+        lines = _format_table_lines(
+            Table(names, tuple(tuple(row[index] for index in columns) for row in table.rows))
         )
         if lines is not None and _line_width(lines) <= width:
             break
@@ -132,7 +134,7 @@ def _fit_lines(table: Table, width: int) -> list[str] | None:
     return output
 
 
-def _table_lines(table: Table) -> list[str] | None:
+def _format_table_lines(table: Table) -> list[str] | None:
     """Lay a table out as `to_rich_table` would without wrapping; None if cells need rich."""
     rows = (table.columns, *table.rows)
     everything = "".join(map("".join, rows))
@@ -177,7 +179,7 @@ def to_rich_table(table: Table) -> RichTable:
     return drawn
 
 
-def _console(stream: TextIO, width: int, *, is_color: bool) -> Console:
+def _make_rich_console(stream: TextIO, width: int, *, is_color: bool) -> Console:
     from rich.console import Console
 
     class OurConsole(Console):

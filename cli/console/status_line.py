@@ -18,7 +18,7 @@ class StatusLine:
         """Write to a stream; nothing yet."""
         self._stream = stream
         self._is_terminal = stream.isatty()
-        self._shown = ""
+        self._current_text = ""
 
     def __enter__(self) -> StatusLine:
         """Return the line."""
@@ -31,15 +31,15 @@ class StatusLine:
         _trace: TracebackType | None,
     ) -> None:
         """Clear it."""
-        if self._is_terminal and self._shown:
+        if self._is_terminal and self._current_text:
             self._stream.write(_CLEAR_LINE)
             self._stream.flush()
 
     def show(self, text: str) -> None:
         """Show a text, unless it is there already."""
-        if text == self._shown:
+        if text == self._current_text:
             return
-        self._shown = text
+        self._current_text = text
         if self._is_terminal:
             columns = os.get_terminal_size(self._stream.fileno()).columns
             self._stream.write(f"{_CLEAR_LINE}{text[: columns - 1]}")

@@ -38,22 +38,24 @@ class Terminal:
     def __init__(self, session: ExecSession, *, is_raw: bool) -> None:
         """Attach to a command; with `is_raw` keys go to it one by one, Ctrl-C included."""
         self._session = session
-        self._is_raw = is_raw
-        self._inputs: asyncio.Queue[ExecInput] = asyncio.Queue(maxsize=INPUTS_MAX)
-        self._saved: list[Any] | None = None
-        self._sender: asyncio.Task[None] | None = None
+        self._is_raw_mode = is_raw
+        self._input_queue: asyncio.Queue[ExecInput] = asyncio.Queue(maxsize=INPUTS_MAX)
+        self._saved_termios: list[Any] | None = None
+        self._send_task: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
         loop = asyncio.get_running_loop()
-        if self._is_raw:
-            self._saved = termios.tcgetattr(sys.stdin.fileno())
+        if self._is_raw_mode:
+            self._saved_termios = termios.tcgetattr(sys.stdin.fileno())
             tty.setraw(sys.stdin.fileno())
-            loop.add_signal_handler(signal.SIGWINCH, self._resize)
+            loop.add_signal_handler(signal.SIGWINCH, self._forward_resize)
         else:
             for number in _FORWARDED_SIGNALS:
-                loop.add_signal_handler(number, self._signal, number)
-        self._sender = asyncio.create_task(self._send(), name="input of the command")
-        self._reader = asyncio.create_task(self._read(), name="input of the terminal")
+                loop.add_signal_handler(number, self._forward_signal, number)
+        self._send_task = asyncio.create_task(
+            self._send_queued_input(), name="input of the command"
+        )
+        self._read_task = asyncio.create_task(self._read_stdin(), name="input of the terminal")
         return self
 
     async def __aexit__(
@@ -63,29 +65,29 @@ class Terminal:
         traceback: TracebackType | None,
     ) -> None:
         loop = asyncio.get_running_loop()
-        if self._is_raw:
+        if self._is_raw_mode:
             loop.remove_signal_handler(signal.SIGWINCH)
         else:
             for number in _FORWARDED_SIGNALS:
                 loop.remove_signal_handler(number)
-        if self._saved is not None:
-            termios.tcsetattr(sys.stdin.fileno(), termios.TCSADRAIN, self._saved)
-        tasks = [task for task in (self._sender, self._reader) if task is not None]
+        if self._saved_termios is not None:
+            termios.tcsetattr(sys.stdin.fileno(), termios.TCSADRAIN, self._saved_termios)
+        tasks = [task for task in (self._send_task, self._read_task) if task is not None]
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks)
 
     def write(self, data: bytes) -> None:
-        """Write what the command wrote."""
+        """Write the command's standard output."""
         sys.stdout.buffer.write(data)
         sys.stdout.buffer.flush()
 
     def write_error(self, data: bytes) -> None:
-        """Write what the command wrote as errors."""
+        """Write the command's standard error."""
         sys.stderr.buffer.write(data)
         sys.stderr.buffer.flush()
 
-    async def _read(self) -> None:
+    async def _read_stdin(self) -> None:
         """Read what is typed or piped until its end, no faster than it can be sent."""
         loop = asyncio.get_running_loop()
         descriptor = sys.stdin.fileno()
@@ -95,24 +97,24 @@ class Terminal:
             except PermissionError:  # epoll takes no plain files: they can always be read
                 data = await asyncio.to_thread(os.read, descriptor, INPUT_BYTES_MAX)
             if not data:
-                await self._inputs.put(ExecInput(stdin_end=True))
+                await self._input_queue.put(ExecInput(stdin_end=True))
                 return
-            await self._inputs.put(ExecInput(stdin=data))
+            await self._input_queue.put(ExecInput(stdin=data))
 
-    async def _send(self) -> None:
+    async def _send_queued_input(self) -> None:
         with contextlib.suppress(DrayError):  # the output stream reports the error
             while True:
-                await self._session.send(await self._inputs.get())
+                await self._session.send(await self._input_queue.get())
 
-    def _resize(self) -> None:
+    def _forward_resize(self) -> None:
         self._enqueue_or_drop(ExecInput(resize=terminal_size()))
 
-    def _signal(self, number: signal.Signals) -> None:
+    def _forward_signal(self, number: signal.Signals) -> None:
         self._enqueue_or_drop(ExecInput(signal=number.name))
 
     def _enqueue_or_drop(self, message: ExecInput) -> None:
         with contextlib.suppress(asyncio.QueueFull):
-            self._inputs.put_nowait(message)
+            self._input_queue.put_nowait(message)
 
 
 async def run_attached(client: Client, start: ExecStart) -> int:

@@ -28,13 +28,13 @@ def screen(state: TopState, lines: int, now_s: float) -> RenderableType:
         Text(state.headline(), style="bold", no_wrap=True, overflow="ellipsis"),
         Text(state.use(), no_wrap=True, overflow="ellipsis"),
         Text(),
-        _grid(nodes),
+        _to_single_line_table(nodes),
         Text(),
-        _grid(tasks),
+        _to_single_line_table(tasks),
     )
 
 
-def _grid(table: Table) -> RichTable:
+def _to_single_line_table(table: Table) -> RichTable:
     """Return a table that truncates cells, so that each row takes one line."""
     from rich.table import Table as RichTable
     from rich.text import Text
@@ -44,12 +44,12 @@ def _grid(table: Table) -> RichTable:
         name = f"{column} ▾" if column == "CPU" and table.columns[0] == "SLOT" else column
         rich_table.add_column(name, no_wrap=True, overflow="ellipsis")
     for row in table.rows:
-        style = _style(row[1])
+        style = _style_for_state(row[1])
         rich_table.add_row(*(Text(cell, style if at == 1 else "") for at, cell in enumerate(row)))
     return rich_table
 
 
-def _style(state: str) -> str:
+def _style_for_state(state: str) -> str:
     if state in _HEALTHY_STATES:
         return "green"
     return (

@@ -14,7 +14,7 @@ __all__ = ["Transfer", "TransferDisplay"]
 
 REDRAWS_PER_S: Final = 8
 NODES_NAMED_MAX: Final = 3
-_MB: Final = 1_000_000  # as registries and `docker pull` count
+_BYTES_PER_MB: Final = 1_000_000  # as registries and `docker pull` count
 
 
 @dataclass(slots=True)
@@ -41,7 +41,7 @@ class Transfer:
         names = sorted(self.nodes)
         where = ", ".join(names) if len(names) <= NODES_NAMED_MAX else f"{len(names)} nodes"
         done, total = (
-            round(sum(counts) / _MB) for counts in zip(*self.nodes.values(), strict=True)
+            round(sum(counts) / _BYTES_PER_MB) for counts in zip(*self.nodes.values(), strict=True)
         )
         is_known = all(total for _, total in self.nodes.values()) and not self.is_over
         amount = f"{done} of {total} MB" if is_known else f"{done} MB"
@@ -57,8 +57,8 @@ class TransferDisplay:
         self._stream = stream
         self._is_color = is_color
         self._is_terminal = stream.isatty()
-        self._images: dict[str, Transfer] = {}
-        self._live: Live | None = None
+        self._transfers_by_image: dict[str, Transfer] = {}
+        self._live_display: Live | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -69,30 +69,33 @@ class TransferDisplay:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if self._live is not None:
-            self._live.stop()
+        if self._live_display is not None:
+            self._live_display.stop()
 
     def say(self, text: str, *, is_progress: bool = False) -> None:
         """Print a line; a progress line is printed only if the stream is not a terminal."""
-        if self._live is not None:
+        if self._live_display is not None:
             if not is_progress:
-                self._live.console.print(text, soft_wrap=True)
+                self._live_display.console.print(text, soft_wrap=True)
         elif not (is_progress and self._is_terminal):
             print(text, file=self._stream, flush=True)
 
     def note(self, verb: str, image: str, node: str, done_bytes: int, total_bytes: int = 0) -> None:
         """Record a node's progress on an image."""
         if self._is_terminal:
-            self._images.setdefault(image, Transfer(verb)).nodes[node] = (done_bytes, total_bytes)
-            self._start_live()
+            self._transfers_by_image.setdefault(image, Transfer(verb)).nodes[node] = (
+                done_bytes,
+                total_bytes,
+            )
+            self._start_live_display()
 
     def end(self, image: str, node: str) -> None:
         """Record that a node has finished with an image, successfully or not."""
-        if image in self._images:
-            self._images[image].ended.add(node)
+        if image in self._transfers_by_image:
+            self._transfers_by_image[image].ended.add(node)
 
-    def _start_live(self) -> None:
-        if self._live is not None:
+    def _start_live_display(self) -> None:
+        if self._live_display is not None:
             return
         from rich.console import Console
         from rich.live import Live
@@ -102,12 +105,12 @@ class TransferDisplay:
             file=self._stream, no_color=not self._is_color, highlight=False, markup=False
         )
         spinner = Spinner("dots")
-        self._live = Live(
+        self._live_display = Live(
             console=console,
             get_renderable=lambda: self._render(spinner),
             refresh_per_second=REDRAWS_PER_S,
         )
-        self._live.start()
+        self._live_display.start()
 
     def _render(self, spinner: RenderableType) -> RenderableType:
         from rich.table import Table
@@ -116,7 +119,7 @@ class TransferDisplay:
         table = Table.grid(padding=(0, 1, 0, 0))
         table.add_column(width=1)
         table.add_column(no_wrap=True, overflow="ellipsis")
-        for image, transfer in self._images.items():
+        for image, transfer in self._transfers_by_image.items():
             mark = Text("✔", "green") if transfer.is_over else spinner
             line = Text.assemble(f"{transfer.verb} ", (image, "bold"), f" {transfer.text()}")
             table.add_row(mark, line)

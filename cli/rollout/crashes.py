@@ -23,7 +23,7 @@ class _RestartHistory:
         restarts: Restarts of its current tasks, as last reported.
         new_restarts: Restarts since the wait began.
         looping_since_s: Since when it has been in a crash loop, monotonic; None: it is in none.
-        is_hopeless: It has crashed again after `CRASH_LOOP_WAIT_S` in that loop.
+        has_crash_looped_too_long: It crashed again after `CRASH_LOOP_WAIT_S` in that loop.
     """
 
     restarts: int
@@ -37,30 +37,30 @@ class CrashTracker:
 
     def __init__(self) -> None:
         """Start with none."""
-        self._seen: dict[str, _RestartHistory] = {}
+        self._histories: dict[str, _RestartHistory] = {}
 
     def see(self, service: Service, now_s: float) -> None:
-        """Take the newest state of a service. Jobs are left to their own limit of attempts."""
+        """Record a service's newest state. Jobs are ignored: they have their own attempt limit."""
         if service.record.spec.mode.kind in JOB_KINDS:
             return
         restarts = sum(count.restarts for count in service.slots)
-        seen = self._seen.setdefault(service.record.spec.name, _RestartHistory(restarts))
-        added = max(0, restarts - seen.restarts)
-        seen.restarts, seen.new_restarts = restarts, seen.new_restarts + added
+        history = self._histories.setdefault(service.record.spec.name, _RestartHistory(restarts))
+        added = max(0, restarts - history.restarts)
+        history.restarts, history.new_restarts = restarts, history.new_restarts + added
         if not any(count.crash_looping for count in service.slots):
-            seen.looping_since_s, seen.has_crash_looped_too_long = None, False
-        elif seen.looping_since_s is None:
-            seen.looping_since_s = now_s
-        elif added and now_s - seen.looping_since_s >= CRASH_LOOP_WAIT_S:
-            seen.has_crash_looped_too_long = True
+            history.looping_since_s, history.has_crash_looped_too_long = None, False
+        elif history.looping_since_s is None:
+            history.looping_since_s = now_s
+        elif added and now_s - history.looping_since_s >= CRASH_LOOP_WAIT_S:
+            history.has_crash_looped_too_long = True
 
     def has_crash_looped_too_long(self, name: str) -> bool:
         """Return whether a service has been in a crash loop for too long to wait any longer."""
-        return name in self._seen and self._seen[name].has_crash_looped_too_long
+        return name in self._histories and self._histories[name].has_crash_looped_too_long
 
     def warnings(self, name: str) -> tuple[str, ...]:
         """Return a warning for a service that crashed during the wait and has recovered."""
-        count = self._seen[name].new_restarts if name in self._seen else 0
+        count = self._histories[name].new_restarts if name in self._histories else 0
         if not count:
             return ()
         return (f"{pluralize(count, 'restart')} before it stayed up; `dray ps -a` shows why",)

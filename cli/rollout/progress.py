@@ -72,10 +72,10 @@ class ServiceProgress:
 
 # Parts of a line that change without any progress: the source port of a connection attempt, the
 # bytes of an image pulled so far, and whether a crashing container is running right now.
-_VOLATILE_TEXT: Final = re.compile(r":\d+->|: (\d+ of )?\d+ MB$|it keeps crashing: ")
-_AWAITED_JOB: Final = re.compile(r"waits for (\S+) to complete")  # as the planner words it
-_COMPLETED: Final = DependencyCondition.COMPLETED
-_DONE_STATES: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
+_VOLATILE_TEXT_PATTERN: Final = re.compile(r":\d+->|: (\d+ of )?\d+ MB$|it keeps crashing: ")
+_AWAITED_JOB_PATTERN: Final = re.compile(r"waits for (\S+) to complete")  # as the planner words it
+_CONDITION_COMPLETED: Final = DependencyCondition.COMPLETED
+_RUNNING_OR_COMPLETED: Final = frozenset({SlotState.RUNNING, SlotState.COMPLETED})
 
 
 class Progress:
@@ -90,13 +90,13 @@ class Progress:
         promotion (`is_promotion`). A command that only sets replica counts (`is_scaling`) does not
         fail because of a rollback: it waits for the replicas of the restored revision.
         """
-        self._requested = dict(wanted)
-        self._wanted = dict(wanted)  # with the failed jobs that those wait for
+        self._requested_revisions = dict(wanted)
+        self._awaited_revisions = dict(wanted)  # with the failed jobs that those wait for
         self._is_promotion = is_promotion
         self._is_scaling = is_scaling
         self._services: dict[str, Service] = {}
-        self._last_lines: dict[str, str] = {}
-        self._crashes = CrashTracker()
+        self._last_line_by_service: dict[str, str] = {}
+        self._crash_tracker = CrashTracker()
         self._stability = TaskStabilityTracker()
         self._last_response_s = 0.0  # monotonic
 
@@ -112,15 +112,15 @@ class Progress:
                 continue
             name = service.record.spec.name
             self._services[name] = service
-            if name not in self._requested:
+            if name not in self._requested_revisions:
                 continue
-            self._crashes.see(service, now_s)
+            self._crash_tracker.see(service, now_s)
             line = _progress_line(service)
-            stable_line = _VOLATILE_TEXT.sub("", line)
-            if self._last_lines.get(name) != stable_line:
-                self._last_lines[name] = stable_line
+            stable_line = _VOLATILE_TEXT_PATTERN.sub("", line)
+            if self._last_line_by_service.get(name) != stable_line:
+                self._last_line_by_service[name] = stable_line
                 lines.append(line)
-        self._wanted = {**self._find_failed_jobs(), **self._requested}
+        self._awaited_revisions = {**self._find_failed_jobs(), **self._requested_revisions}
         return lines
 
     def _find_failed_jobs(self) -> dict[str, int]:
@@ -128,12 +128,12 @@ class Progress:
         failed = {
             name: service.record.revision
             for name, service in self._services.items()
-            if service.failed and name not in self._requested
+            if service.failed and name not in self._requested_revisions
             if self._is_job(name) and has_ended(service)
         }
         awaited = {
             job
-            for name, revision in (self._requested.items() if failed else ())
+            for name, revision in (self._requested_revisions.items() if failed else ())
             if name in self._services
             for job in _awaited_jobs(self._services[name], revision)
         }
@@ -146,27 +146,29 @@ class Progress:
 
     def needs_task_states(self) -> bool:
         """Return whether the outcome depends on changes of tasks, besides those of services."""
-        return any(map(self._is_scaled_after_rollback, self._requested))
+        return any(map(self._is_scaled_after_rollback, self._requested_revisions))
 
     def _is_scaled_after_rollback(self, name: str) -> bool:
         service = self._services.get(name)
-        if not self._is_scaling or service is None or name not in self._requested:
+        if not self._is_scaling or service is None or name not in self._requested_revisions:
             return False
         rollout = service.rollout
         return (
             rollout is not None
             and rollout.state is RolloutState.ROLLED_BACK
-            and rollout.to_revision >= self._requested[name]
+            and rollout.to_revision >= self._requested_revisions[name]
         )
 
     def outcome(self) -> Outcome:
         """Return the overall outcome: the worst one, once nothing is pending."""
-        by_name = {name: self._outcome_of(name, number) for name, number in self._wanted.items()}
+        by_name = {
+            name: self._outcome_of(name, number) for name, number in self._awaited_revisions.items()
+        }
         failed = {name for name, result in by_name.items() if result is Outcome.FAILED}
         given_up = (Outcome.ROLLED_BACK, Outcome.PAUSED)
         blocking = {name for name, result in by_name.items() if result in given_up}
         blocking |= {name for name in failed if self._is_job(name)}
-        hopeless = self._find_blocked(failed, blocking)
+        hopeless = self._find_blocked_dependents(failed, blocking)
         outcomes = [
             outcome
             for name, outcome in by_name.items()
@@ -180,7 +182,7 @@ class Progress:
     def _is_job(self, name: str) -> bool:
         return self._services[name].record.spec.mode.kind in JOB_KINDS
 
-    def _find_blocked(self, failed: set[str], blocking: set[str]) -> set[str]:
+    def _find_blocked_dependents(self, failed: set[str], blocking: set[str]) -> set[str]:
         """Return the services that wait, directly or not, for something that will not happen.
 
         Args:
@@ -194,7 +196,7 @@ class Progress:
                 for name, service in self._services.items()
                 if name not in blocked
                 for dependency in service.record.spec.depends_on
-                if (dependency.service in failed and dependency.condition is _COMPLETED)
+                if (dependency.service in failed and dependency.condition is _CONDITION_COMPLETED)
                 or (dependency.service in blocking and dependency.required)
                 or dependency.service in blocked
             }
@@ -220,7 +222,7 @@ class Progress:
             and rollout.state in _OUTCOME_BY_ROLLOUT_STATE
         ):
             # A rollback can be recorded as finished before the earlier revision is running again.
-            is_back = rollout.state is not RolloutState.ROLLED_BACK or _done_count(
+            is_back = rollout.state is not RolloutState.ROLLED_BACK or _running_or_completed_count(
                 service
             ) == _slot_count(service)
             return _OUTCOME_BY_ROLLOUT_STATE[rollout.state] if is_back else Outcome.PENDING
@@ -229,7 +231,10 @@ class Progress:
         is_own = rollout is not None and rollout.to_revision >= revision
         if service.is_converged or (is_own and self._awaits_promotion(service)):
             return Outcome.CONVERGED
-        if self._crashes.has_crash_looped_too_long(name) and _running_update(service) is None:
+        if (
+            self._crash_tracker.has_crash_looped_too_long(name)
+            and _rollout_in_progress(service) is None
+        ):
             return Outcome.CRASH_LOOP  # an update has its own failure action
         return Outcome.FAILED if has_ended(service) else Outcome.PENDING
 
@@ -251,7 +256,7 @@ class Progress:
         pauses = [
             canary.pause_s * len(canary.steps)
             for name, service in self._services.items()
-            if name in self._wanted
+            if name in self._awaited_revisions
             if service.rollout is not None and service.rollout.canary is not None
             if (canary := service.record.spec.dray.canary) is not None
         ]
@@ -261,7 +266,7 @@ class Progress:
         """Return each service's progress, sorted by name."""
         return [
             self._describe_service(name, revision, self._services.get(name))
-            for name, revision in sorted(self._wanted.items())
+            for name, revision in sorted(self._awaited_revisions.items())
         ]
 
     def _describe_service(
@@ -269,9 +274,11 @@ class Progress:
     ) -> ServiceProgress:
         if service is None:
             return ServiceProgress(name, 0, 0, "waits", (), Outcome.PENDING)
-        rollout = _running_update(service)
-        looping = sum(count.crash_looping for count in service.slots if count.state in _DONE_STATES)
-        done, desired = _done_count(service) - looping, service.desired
+        rollout = _rollout_in_progress(service)
+        looping = sum(
+            count.crash_looping for count in service.slots if count.state in _RUNNING_OR_COMPLETED
+        )
+        done, desired = _running_or_completed_count(service) - looping, service.desired
         if rollout is not None:
             done, desired = rollout.updated, rollout.total
         return ServiceProgress(
@@ -279,7 +286,7 @@ class Progress:
             min(done, desired),
             desired,
             _brief_status(service),
-            _unreported_problems(service),
+            _problems_not_in_status(service),
             self._outcome_of(name, revision),
             service.watched_until_unix_s,
         )
@@ -288,11 +295,11 @@ class Progress:
         """Return the problems to print as warnings after the services have converged."""
         return [
             f"{name}: {problem}"
-            for name in sorted(self._wanted)
+            for name in sorted(self._awaited_revisions)
             if name in self._services
             for problem in (
                 *self._services[name].problems,
-                *self._crashes.warnings(name),
+                *self._crash_tracker.warnings(name),
                 *self._rollback_warnings(name),
             )
         ]
@@ -309,7 +316,7 @@ class Progress:
 
     def failures(self) -> list[str]:
         """Return the messages of the services' rollouts, which explain their failures."""
-        services = [(name, self._services.get(name)) for name in sorted(self._wanted)]
+        services = [(name, self._services.get(name)) for name in sorted(self._awaited_revisions)]
         return [
             f"{name}: {service.rollout.message}"
             for name, service in services
@@ -329,7 +336,7 @@ class Progress:
     def problems(self) -> list[str]:
         """Return a line for each problem that keeps a service from converging."""
         lines: list[str] = []
-        for name in sorted(self._wanted):
+        for name in sorted(self._awaited_revisions):
             service = self._services.get(name)
             if service is None or service.is_converged:
                 continue
@@ -353,20 +360,20 @@ def _awaited_jobs(service: Service, revision: int) -> list[str]:
     )
     if service.record.revision < revision or is_busy:
         return []
-    update = _running_update(service)
+    update = _rollout_in_progress(service)
     message = update.message if update is not None and update.to_revision >= revision else ""
-    return _AWAITED_JOB.findall(" ".join((message, *service.problems)))
+    return _AWAITED_JOB_PATTERN.findall(" ".join((message, *service.problems)))
 
 
-def _running_update(service: Service) -> Rollout | None:
+def _rollout_in_progress(service: Service) -> Rollout | None:
     """Return the update that replaces a service's tasks now; None: none does."""
     rollout = service.rollout
     is_running = rollout is not None and rollout.state is RolloutState.RUNNING
     return rollout if is_running and not service.is_converged else None
 
 
-def _done_count(service: Service) -> int:
-    return sum(slots.count for slots in service.slots if slots.state in _DONE_STATES)
+def _running_or_completed_count(service: Service) -> int:
+    return sum(slots.count for slots in service.slots if slots.state in _RUNNING_OR_COMPLETED)
 
 
 def _slot_count(service: Service) -> int:
@@ -374,7 +381,7 @@ def _slot_count(service: Service) -> int:
 
 
 def _progress_line(service: Service) -> str:
-    status = "; ".join((_status_text(service), *_unreported_problems(service)[:1]))
+    status = "; ".join((_status_text(service), *_problems_not_in_status(service)[:1]))
     return f"{service.record.spec.name}: {status}"
 
 
@@ -386,10 +393,12 @@ def _brief_status(service: Service) -> str:
             filter(None, (_status_text(service).removesuffix(f" of {service.desired}"), requests))
         )
     counts = slots_text(service.slots)
-    return "  ".join(filter(None, (counts or "nothing to run", ports_text(_ports(service)))))
+    return "  ".join(
+        filter(None, (counts or "nothing to run", ports_text(_ports_to_show(service))))
+    )
 
 
-def _ports(service: Service) -> tuple[PublishedPort, ...]:
+def _ports_to_show(service: Service) -> tuple[PublishedPort, ...]:
     return service.record.spec.ports[:PORTS_SHOWN_MAX]
 
 
@@ -405,7 +414,7 @@ def _status_text(service: Service) -> str:
     if service.watched_until_unix_s and not any(count.restarts for count in service.slots):
         # Only the monitor period remains; say so, or the wait looks like a hang.
         return f"{counts}, watched for {service.record.spec.update.monitor_s:g} s{note}"
-    if (update := _running_update(service)) is not None and update.total:
+    if (update := _rollout_in_progress(service)) is not None and update.total:
         return f"{update.updated} of {update.total} updated, {counts or 'no slots yet'}{note}"
     return f"{counts or 'no slots yet'} of {service.desired}{note}"
 
@@ -421,7 +430,7 @@ def _restart_loop_hint(service: Service) -> str:
     return 'it ends by itself and is restarted; if its work is done then, write restart: "no"'
 
 
-def _unreported_problems(service: Service) -> tuple[str, ...]:
+def _problems_not_in_status(service: Service) -> tuple[str, ...]:
     """Return the problems of an unconverged service, the most frequent first.
 
     The reason for a failed rollout is part of its status, and is not repeated.

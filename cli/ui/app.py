@@ -52,9 +52,11 @@ WHEEL_ROWS: Final = 3
 SHELL_COMMAND: Final = ("sh", "-c", "command -v bash >/dev/null && exec bash; exec sh")
 EXEC_FAILED_STATUS: Final = 126  # this status or higher: the engine could not run it
 
-_STYLES: Final = {tone: Style.parse(look) for tone, look in TONE_STYLES.items()}
-_SELECTED: Final = Style(reverse=True)
-_COLORLESS: Final = {tone: style.without_color for tone, style in _STYLES.items()}
+_STYLE_BY_TONE: Final = {tone: Style.parse(look) for tone, look in TONE_STYLES.items()}
+_SELECTED_ROW_STYLE: Final = Style(reverse=True)
+_COLORLESS_STYLE_BY_TONE: Final = {
+    tone: style.without_color for tone, style in _STYLE_BY_TONE.items()
+}
 
 
 class Canvas(Widget, can_focus=True):
@@ -80,7 +82,7 @@ class Canvas(Widget, can_focus=True):
         self._session = session
         self._perform = perform
         self._clock = clock
-        self._styles = _STYLES if is_color else _COLORLESS
+        self._styles = _STYLE_BY_TONE if is_color else _COLORLESS_STYLE_BY_TONE
         self.lines: list[Line] = []
         self._is_waiting = False
 
@@ -116,7 +118,9 @@ class Canvas(Widget, can_focus=True):
             return Strip.blank(width)
         line, styles = self.lines[y], self._styles
         segments = [
-            Segment(text, styles[tone] + _SELECTED if at < line.selected else styles[tone])
+            Segment(
+                text, styles[tone] + _SELECTED_ROW_STYLE if at < line.selected else styles[tone]
+            )
             for at, (text, tone, _) in enumerate(line.spans)
             if text
         ]
@@ -206,7 +210,7 @@ class ClusterApp(App[None]):
         self._filled: tuple[Page, int] | None = None
 
     def compose(self) -> ComposeResult:
-        """Give the one widget."""
+        """Yield the only widget."""
         yield self.canvas
 
     def on_load(self) -> None:
@@ -319,7 +323,7 @@ class ClusterApp(App[None]):
 
     async def _save(self, path: str, text: str) -> None:
         try:
-            await asyncio.to_thread(_write_new, path, text)
+            await asyncio.to_thread(_write_new_file, path, text)
         except OSError as error:
             self._session.tell(f"{path}: {error.strerror}", is_bad=True)
         except RuntimeError as error:  # "~name" of an unknown user
@@ -352,6 +356,6 @@ class ClusterApp(App[None]):
         self._session.page.reload_count += 1
 
 
-def _write_new(path: str, text: str) -> None:
+def _write_new_file(path: str, text: str) -> None:
     with Path(path).expanduser().open("x", encoding="utf-8") as file:
         file.write(text)

@@ -67,10 +67,12 @@ async def preview_change(
     """
     match change:
         case Scale():
-            scaled = await client.scale_services(change.project, _replicas(change), _DRY_RUN)
+            scaled = await client.scale_services(
+                change.project, _replicas_by_service(change), _DRY_RUN
+            )
             return scale_question(change, scaled.actions, services)
         case Restart():
-            for project, names in _by_project(change):
+            for project, names in _group_services_by_project(change):
                 await client.restart_services(project, names, _DRY_RUN)
             return restart_question(change, services)
         case Revert(service, revision):
@@ -91,18 +93,24 @@ async def preview_change(
                     staying += await predict_drain_problems(client, node)
             return node_question(change, actions, [text for text in staying if text])
         case Start():
-            off = tuple(name for name in change.services if _is_off(change.project, name, services))
-            if not off:
+            stopped = tuple(
+                name for name in change.services if _is_stopped(change.project, name, services)
+            )
+            if not stopped:
                 raise FailedPrecondition("it is not stopped")
-            numbers = [await _previous_replicas(client, change.project, name) for name in off]
-            known = replace(change, services=off, replicas=tuple(numbers))
-            await client.scale_services(change.project, _start_replicas(known), _DRY_RUN)
-            return start_question(known)
+            numbers = [
+                await _last_nonzero_replica_count(client, change.project, name) for name in stopped
+            ]
+            resolved = replace(change, services=stopped, replicas=tuple(numbers))
+            await client.scale_services(
+                change.project, _start_replicas_by_service(resolved), _DRY_RUN
+            )
+            return start_question(resolved)
         case RunJob(service):
             await client.run_service(service.project, service.service, write=_DRY_RUN)
             return run_question(change)
         case Remove():
-            await _remove(change, client, _DRY_RUN)
+            await _remove_project_or_services(change, client, _DRY_RUN)
             return remove_question(change, services)
         case RemoveImages():
             return images_question(await _resolve_unused_images(change, client))
@@ -118,9 +126,9 @@ async def apply_change(change: Change, client: Client) -> None:
     """
     match change:
         case Scale():
-            await client.scale_services(change.project, _replicas(change))
+            await client.scale_services(change.project, _replicas_by_service(change))
         case Restart():
-            for project, names in _by_project(change):
+            for project, names in _group_services_by_project(change):
                 await client.restart_services(project, names)
         case Revert(service, revision):
             await client.revert_service(service.project, service.service, revision)
@@ -128,11 +136,11 @@ async def apply_change(change: Change, client: Client) -> None:
             for node in nodes:
                 await client.update_node(node, availability=wanted)
         case Start():
-            await client.scale_services(change.project, _start_replicas(change))
+            await client.scale_services(change.project, _start_replicas_by_service(change))
         case RunJob(service):
             await client.run_service(service.project, service.service)
         case Remove():
-            await _remove(change, client, Write())
+            await _remove_project_or_services(change, client, Write())
         case RemoveImages():
             if problems := await remove_unused(client, change.prunes):
                 raise FailedPrecondition("; ".join(problems))
@@ -140,20 +148,20 @@ async def apply_change(change: Change, client: Client) -> None:
             await _remove_volumes(change, client)
 
 
-def _replicas(change: Scale) -> dict[str, int]:
+def _replicas_by_service(change: Scale) -> dict[str, int]:
     return dict.fromkeys(change.services, change.replicas)
 
 
-def _is_off(project: str, name: str, services: Mapping[str, Service]) -> bool:
+def _is_stopped(project: str, name: str, services: Mapping[str, Service]) -> bool:
     service = services.get(service_key(project, name))
     return service is None or service.record.spec.mode.is_off
 
 
-def _start_replicas(change: Start) -> dict[str, int]:
+def _start_replicas_by_service(change: Start) -> dict[str, int]:
     return dict(zip(change.services, change.replicas, strict=True))
 
 
-async def _previous_replicas(client: Client, project: str, service: str) -> int:
+async def _last_nonzero_replica_count(client: Client, project: str, service: str) -> int:
     """Return how many replicas a service had when it last had any; one if it never did."""
     revisions = (await client.list_revisions(project, service)).revisions
     return next(
@@ -161,7 +169,7 @@ async def _previous_replicas(client: Client, project: str, service: str) -> int:
     )
 
 
-async def _remove(change: Remove, client: Client, write: Write) -> None:
+async def _remove_project_or_services(change: Remove, client: Client, write: Write) -> None:
     if change.services:
         await remove_services(client, change.project, change.services, write)
     else:
@@ -245,7 +253,7 @@ async def _remove_volumes(change: RemoveVolumes, client: Client) -> None:
         raise FailedPrecondition("; ".join(problems))
 
 
-def _by_project(change: Restart) -> list[tuple[str, list[str]]]:
+def _group_services_by_project(change: Restart) -> list[tuple[str, list[str]]]:
     keys = sorted(change.services)
     return [
         (project, [service.service for service in services])

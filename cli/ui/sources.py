@@ -81,26 +81,30 @@ async def load_page(page: Page, sources: Sources, changed: Callable[[], None]) -
     Raises:
         DrayError: It was refused, or the cluster is away.
     """
-    place, client = page.place, sources.client
+    location, client = page.place, sources.client
     if isinstance(page, TextPage):
-        if place.kind is PageKind.LOGS:
+        if location.kind is PageKind.LOGS:
             page.clear()
-            await _read_logs(page, client, changed)
-        elif place.kind is PageKind.EXPLAIN:
+            await _follow_logs(page, client, changed)
+        elif location.kind is PageKind.EXPLAIN:
             page.clear()
-            reply = await client.explain_service(place.project, place.service, LOG_LINES_EXPLAINED)
+            reply = await client.explain_service(
+                location.project, location.service, LOG_LINES_EXPLAINED
+            )
             page.add(TextLine(line) for line in ExplainView(reply).lines())
     elif isinstance(page, GraphPage):
-        await _poll(lambda: _load_graphs(page, sources), page, changed, GRAPHS_REFRESH_S)
+        await _reload_periodically(
+            lambda: _load_graphs(page, sources), page, changed, GRAPHS_REFRESH_S
+        )
     elif isinstance(page, ListPage):
-        if place.kind is PageKind.EVENTS:
+        if location.kind is PageKind.EVENTS:
             await _follow_events(page, client, changed)
-        elif (source := _LOADERS.get(place.kind)) is not None:
-            load, every_s = source
-            await _poll(lambda: load(page, sources), page, changed, every_s)
-        elif place.kind is PageKind.VOLUMES:
+        elif (source := _LOADER_AND_INTERVAL_BY_PAGE.get(location.kind)) is not None:
+            load, interval_s = source
+            await _reload_periodically(lambda: load(page, sources), page, changed, interval_s)
+        elif location.kind is PageKind.VOLUMES:
             await _follow_volumes(page, client, changed)
-        elif (table := await _load_table(place, sources)) is not None:
+        elif (table := await _load_table(location, sources)) is not None:
             page.show_table(table, keys=[row[0] for row in table.rows])
     changed()
 
@@ -117,10 +121,10 @@ async def fetch_explanation(service: ServiceKey, client: Client) -> tuple[str, .
     )
 
 
-async def _load_table(place: PageLocation, sources: Sources) -> Table | None:
+async def _load_table(location: PageLocation, sources: Sources) -> Table | None:
     """Return the table of a page that is as a command would print it; None: it is none."""
-    project, service, client = place.project, place.service, sources.client
-    match place.kind:
+    project, service, client = location.project, location.service, sources.client
+    match location.kind:
         case PageKind.HISTORY:
             listed, running, current = await asyncio.gather(
                 client.list_revisions(project, service),
@@ -132,27 +136,27 @@ async def _load_table(place: PageLocation, sources: Sources) -> Table | None:
                 listed.revisions, sources.clock.unix_s(), running.tasks, rollout
             ).table()
         case PageKind.DIFF:
-            reply = await client.diff_revisions(project, service, to_revision=place.revision)
+            reply = await client.diff_revisions(project, service, to_revision=location.revision)
             return DiffView(reply.from_revision, reply.to_revision, reply.changes).table()
         case _:
             return None
 
 
 async def _follow_events(page: ListPage, client: Client, changed: Callable[[], None]) -> None:
-    place = page.place
+    location = page.place
     events: deque[Event] = deque(maxlen=EVENTS_MAX)
-    async for reply in client.watch([WatchKind.EVENT], place.project, is_patient=True):
+    async for reply in client.watch([WatchKind.EVENT], location.project, is_patient=True):
         if reply.is_reset:
             events.clear()
         received = [change.event for change in reply.changes if change.event is not None]
-        events.extend(event for event in received if _is_about(event, place))
+        events.extend(event for event in received if _event_matches_page(event, location))
         if received or reply.is_complete:
             page.show([Entry(str(event.sequence), event.subject, event) for event in events])
             changed()
 
 
-async def _poll(
-    load: Callable[[], Awaitable[str]], page: Page, changed: Callable[[], None], every_s: float
+async def _reload_periodically(
+    load: Callable[[], Awaitable[str]], page: Page, changed: Callable[[], None], interval_s: float
 ) -> None:
     """Reload a page periodically.
 
@@ -160,7 +164,7 @@ async def _poll(
         load: Loads it, and returns a notice about the content; empty for none.
         page: Keeps its content, with a notice, while the cluster is unreachable.
         changed: Called after each attempt.
-        every_s: The interval.
+        interval_s: The interval.
     """
     while True:
         try:
@@ -173,7 +177,7 @@ async def _poll(
             else:
                 page.remark = str(error)
         changed()
-        await asyncio.sleep(every_s)
+        await asyncio.sleep(interval_s)
 
 
 async def _load_jobs(page: ListPage, sources: Sources) -> str:
@@ -219,7 +223,7 @@ async def _follow_volumes(page: ListPage, client: Client, changed: Callable[[], 
         show(inventory)
         return "; ".join(inventory.missing)
 
-    await _poll(load, page, changed, STORAGE_REFRESH_S)
+    await _reload_periodically(load, page, changed, STORAGE_REFRESH_S)
 
 
 async def _load_graphs(page: GraphPage, sources: Sources) -> str:
@@ -227,17 +231,19 @@ async def _load_graphs(page: GraphPage, sources: Sources) -> str:
 
     Those that run it now come first; of a large cluster not all of the others are asked.
     """
-    place, semaphore = page.place, asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
-    query = UsageQuery(place.project, place.service)
+    location, semaphore = page.place, asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+    query = UsageQuery(location.project, location.service)
     current_nodes = {
         task.node_name
         for task in sources.cluster.shown.tasks.values()
-        if task_matches_page(task, place)
+        if task_matches_page(task, location)
     }
     others = sorted(
         {node.record.name for node in sources.cluster.shown.nodes.values()} - current_nodes
     )
-    names = [place.node] if place.node else [*sorted(current_nodes - {""}), *others[:NODES_MAX]]
+    names = (
+        [location.node] if location.node else [*sorted(current_nodes - {""}), *others[:NODES_MAX]]
+    )
     histories: dict[str, UsageHistory] = {}
     missing: list[str] = []
 
@@ -284,7 +290,7 @@ async def _load_secrets(page: ListPage, sources: Sources) -> str:
     return ""
 
 
-_LOADERS: Final = {
+_LOADER_AND_INTERVAL_BY_PAGE: Final = {
     PageKind.JOBS: (_load_jobs, JOBS_REFRESH_S),
     PageKind.IMAGES: (_load_images, STORAGE_REFRESH_S),
     PageKind.ROUTES: (_load_routes, ROUTES_REFRESH_S),
@@ -293,22 +299,22 @@ _LOADERS: Final = {
 """The loader and the refresh interval for each page kind."""
 
 
-def _is_about(event: Event, place: PageLocation) -> bool:
+def _event_matches_page(event: Event, location: PageLocation) -> bool:
     """Return whether an event is of the node or services of a page."""
-    if place.node:
-        return event.subject == f"node {place.node}"
-    names = [f"{place.project}/{name}" for name in place.services]
+    if location.node:
+        return event.subject == f"node {location.node}"
+    names = [f"{location.project}/{name}" for name in location.services]
     return not names or any(
         event.subject == name or event.subject.startswith(f"{name}.") for name in names
     )
 
 
-async def _read_logs(page: TextPage, client: Client, changed: Callable[[], None]) -> None:
-    place = page.place
+async def _follow_logs(page: TextPage, client: Client, changed: Callable[[], None]) -> None:
+    location = page.place
     query = LogQuery(
-        place.project,
-        place.services,
-        place.slots,
+        location.project,
+        location.services,
+        location.slots,
         tail=None if page.since else INITIAL_LOG_LINES,
         since_unix_s=_parse_since(page.since),
         follow=True,

@@ -30,12 +30,12 @@ class StartupScreen:
         self._session = session
         self._is_color = is_color
         self._clock = SystemClock()
-        self._out = sys.__stderr__  # as Textual does
-        self._drawn: object = None
-        self._is_over = False
+        self._stream = sys.__stderr__  # as Textual does
+        self._last_drawn_state: object = None
+        self._is_terminal_released = False
 
     def __enter__(self) -> Self:
-        self._saved = termios.tcgetattr(sys.stdin.fileno())
+        self._saved_termios = termios.tcgetattr(sys.stdin.fileno())
         quiet = termios.tcgetattr(sys.stdin.fileno())
         quiet[3] &= ~(termios.ECHO | termios.ICANON)
         termios.tcsetattr(sys.stdin.fileno(), termios.TCSANOW, quiet)
@@ -48,24 +48,24 @@ class StartupScreen:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if not self._is_over:
+        if not self._is_terminal_released:
             self.hand_over()
             self._write(LEAVE_ALTERNATE_SCREEN)
 
     def hand_over(self) -> None:
         """Restore the terminal's mode for Textual, which saves and restores it itself."""
-        self._is_over = True
-        termios.tcsetattr(sys.stdin.fileno(), termios.TCSANOW, self._saved)
+        self._is_terminal_released = True
+        termios.tcsetattr(sys.stdin.fileno(), termios.TCSANOW, self._saved_termios)
 
     def draw(self) -> None:
         """Show the session, if there is something new."""
-        assert self._out is not None
-        size = os.get_terminal_size(self._out.fileno())
+        assert self._stream is not None
+        size = os.get_terminal_size(self._stream.fileno())
         cluster, now_s = self._session.cluster, self._clock.unix_s()
         shown = cluster.version, size, cluster.staleness_warning(now_s)
-        if self._drawn == shown or not size.columns:
+        if self._last_drawn_state == shown or not size.columns:
             return
-        self._drawn = shown
+        self._last_drawn_state = shown
         self._session.refresh()
         lines = render_frame(self._session, size.columns, size.lines, now_s)
         self._write(
@@ -73,6 +73,6 @@ class StartupScreen:
         )
 
     def _write(self, text: str) -> None:
-        assert self._out is not None
-        self._out.write(text)
-        self._out.flush()
+        assert self._stream is not None
+        self._stream.write(text)
+        self._stream.flush()

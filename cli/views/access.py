@@ -21,7 +21,7 @@ __all__ = ["ContextsView", "TokensView", "UsersView", "WhoamiView", "describe_pe
 
 def describe_permissions(user: User) -> str:
     """Return what a user may do, as the end of "you may …"."""
-    limits = _quota_limits(user.quota)
+    limits = _format_quota_limits(user.quota)
     within = f" with at most {', '.join(limits)} in all" if limits else ""
     match user.role:
         case Role.ADMIN:
@@ -35,7 +35,7 @@ def describe_permissions(user: User) -> str:
             return "look at the cluster and its projects"
 
 
-def _quota_limits(quota: Quota | None) -> list[str]:
+def _format_quota_limits(quota: Quota | None) -> list[str]:
     """Return what a quota allows, exactly as it was given."""
     if quota is None:
         return []
@@ -107,7 +107,7 @@ class UsersView:
                     user.name,
                     enum_name(user.role),
                     ", ".join(user.projects),
-                    ", ".join(_quota_limits(user.quota)),
+                    ", ".join(_format_quota_limits(user.quota)),
                     format_age(user.created_unix_s, self.now_s),
                 )
                 for user in self.users
@@ -182,13 +182,13 @@ class ContextsView:
                     context.user,
                     context.role,
                     ", ".join(map(str, context.hosts)),
-                    self._access(context),
+                    self._format_validity(context),
                 )
                 for context in self.contexts
             ),
         )
 
-    def _access(self, saved: SavedContext) -> str:
+    def _format_validity(self, saved: SavedContext) -> str:
         if saved.ends_unix_s <= self.now_s:
             return "has expired"
         return f"for {format_age(self.now_s, saved.ends_unix_s)}"

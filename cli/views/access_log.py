@@ -43,7 +43,7 @@ class AccessPrinter:
     ) -> None:
         """Take all routes, and the predicate that selects among them."""
         self._routes = routes
-        self._is_wanted = is_wanted
+        self._is_route_selected = is_wanted
         self._decoder = LineDecoder()
         self._partial_lines: dict[TaskId, str] = {}
         self.has_seen = False  # any request, which shows that logging is on
@@ -66,7 +66,7 @@ class AccessPrinter:
         status, took_ms = int(record["status"]) or 200, 1000 * float(record["duration"])
         self.has_seen = True
         route = closest_route(self._routes, scheme, host, uri.partition("?")[0])
-        if route is None or not self._is_wanted(route):
+        if route is None or not self._is_route_selected(route):
             return ""
         service = f"{route.service.project}/{route.service.service}"
         upstream_slot = (

@@ -27,13 +27,13 @@ class AuthorityView:
         """Return one row per CA, then who must renew before the older ones are retired."""
         reply = self.reply
         rows = [
-            (f"authority {authority.authority_id}", self._state(authority))
+            (f"authority {authority.authority_id}", self._describe_ca_state(authority))
             for authority in reply.authorities
         ]
         if reply.nodes:
-            rows.append(("machines to renew", _names(reply.nodes)))
+            rows.append(("machines to renew", _format_names(reply.nodes)))
         if reply.users:
-            rows.append(("people to renew", _names(reply.users)))
+            rows.append(("people to renew", _format_names(reply.users)))
         if reply.tokens:
             text = (
                 f"{pluralize(len(reply.tokens), 'token')}, which would become invalid with the "
@@ -41,10 +41,10 @@ class AuthorityView:
             )
             rows.append(("tokens of an older authority", text))
         if reply.managers:
-            rows.append(("members of etcd to follow", _names(reply.managers)))
+            rows.append(("members of etcd to follow", _format_names(reply.managers)))
         return Table(("WHAT", "HOW"), tuple(rows))
 
-    def _state(self, authority: ClusterAuthority) -> str:
+    def _describe_ca_state(self, authority: ClusterAuthority) -> str:
         since = f"trusted for {format_age(authority.since_unix_s, self.now_s)}"
         if authority.is_signing:
             return f"signs, {since}"
@@ -70,6 +70,6 @@ class AuthorityView:
         }
 
 
-def _names(names: tuple[str, ...]) -> str:
+def _format_names(names: tuple[str, ...]) -> str:
     more = len(names) - _NAMES_LISTED_MAX
     return ", ".join(names[:_NAMES_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")

@@ -64,12 +64,12 @@ def update_lines(project: ProjectSpec, changes: Sequence[ServiceChange]) -> list
 
 
 def _format_difference(change: SpecChange) -> str:
-    after = _shorten(change.after) if change.after else "(not set)"
-    before = f"{_shorten(change.before)} → " if change.before else ""
+    after = _truncate_value(change.after) if change.after else "(not set)"
+    before = f"{_truncate_value(change.before)} → " if change.before else ""
     return f"{change.path}: {before}{after}"
 
 
-def _shorten(text: str) -> str:
+def _truncate_value(text: str) -> str:
     line = " ".join(text.split())
     return line if len(line) <= VALUE_SHOWN_MAX else f"{line[: VALUE_SHOWN_MAX - 1]}…"
 

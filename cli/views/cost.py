@@ -96,28 +96,30 @@ def compute_costs(
         reservations: The reservations of each service's tasks.
         freed: The names of the nodes that are empty, or that rebalancing would empty.
     """
-    known = {node.record.node_id: node for node in nodes}
+    nodes_by_id = {node.record.node_id: node for node in nodes}
     shares: dict[NodeId, dict[str, float]] = defaultdict(lambda: defaultdict(float))
     for task in tasks:
-        node = known.get(task.node_id) if task.node_id is not None else None
+        node = nodes_by_id.get(task.node_id) if task.node_id is not None else None
         if node is None or node.info is None:
             continue
         reserved = reservations.get(task.slot.service_key, _NO_RESERVATIONS)
-        shares[node.record.node_id][task.slot.project] += _share(reserved, node.info.capacity)
+        shares[node.record.node_id][task.slot.project] += _dominant_resource_share(
+            reserved, node.info.capacity
+        )
     projects: dict[str, tuple[int, float]] = {}
     for node_id, parts in shares.items():
         total_share = max(1.0, sum(parts.values()))  # what is overcommitted is shared
-        price = price_of(known[node_id]) or 0.0
+        price = price_of(nodes_by_id[node_id]) or 0.0
         for project, part in parts.items():
             count, cost = projects.get(project, (0, 0.0))
             projects[project] = (count + 1, cost + price * part / total_share)
-    prices = {node.record.name: price_of(node) or 0.0 for node in known.values()}
-    managers = {node.record.name for node in known.values() if node.record.is_manager}
+    prices = {node.record.name: price_of(node) or 0.0 for node in nodes_by_id.values()}
+    managers = {node.record.name for node in nodes_by_id.values() if node.record.is_manager}
     spare = {name: prices[name] for name in freed if name in prices and name not in managers}
     return CostView(projects, sum(prices.values()), spare)
 
 
-def _share(reserved: ResourceReservations, capacity: NodeCapacity) -> float:
+def _dominant_resource_share(reserved: ResourceReservations, capacity: NodeCapacity) -> float:
     """Return the larger of a task's shares of CPU and memory."""
     cpu_millis, memory_bytes = reserved.counted
     return max(

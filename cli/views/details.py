@@ -31,7 +31,7 @@ if TYPE_CHECKING:
         Rollout,
     )
 
-_TWO_MEMBERS_WARNING = (
+_TWO_ETCD_MEMBERS_WARNING = (
     "both of the 2 servers must run for changes; with a third one, any of them may fail"
 )
 
@@ -50,15 +50,15 @@ class StatusView:
         reply = self.reply
         rows = [
             ("cluster", reply.header.cluster_id or ""),
-            ("leader", self._leader()),
-            *(("etcd", _etcd_text(server)) for server in reply.etcd),
-            *((("etcd", _TWO_MEMBERS_WARNING),) if len(reply.etcd) == 2 else ()),
+            ("leader", self._format_leader()),
+            *(("etcd", _format_etcd_member(server)) for server in reply.etcd),
+            *((("etcd", _TWO_ETCD_MEMBERS_WARNING),) if len(reply.etcd) == 2 else ()),
             (
                 "nodes",
                 ", ".join(f"{count.count} {enum_name(count.condition)}" for count in reply.nodes),
             ),
             ("slots", slots_text(reply.slots)),
-            ("last round", self._last_round()),
+            ("last round", self._format_last_round()),
         ]
         if reply.orphans:
             text = f"{reply.orphans} containers do not belong to the cluster: `dray node orphans`"
@@ -66,7 +66,7 @@ class StatusView:
         rows += [("skipped", problem) for problem in reply.problems]
         return Table(("WHAT", "HOW"), tuple((name, text or "none") for name, text in rows))
 
-    def _leader(self) -> str:
+    def _format_leader(self) -> str:
         leader = self.reply.leader
         if leader is None:
             return "none: changes have to wait; containers, restarts and DNS continue"
@@ -74,7 +74,7 @@ class StatusView:
         term = f"epoch {leader.epoch.generation}.{leader.epoch.create_revision}"
         return f"{leader.address or leader.scheduler_id}, {term}, for {since or 'an unknown time'}"
 
-    def _last_round(self) -> str:
+    def _format_last_round(self) -> str:
         latest = self.reply.last_round
         if latest is None:
             return ""
@@ -109,7 +109,7 @@ class StatusView:
                 }
                 for scheduler in reply.schedulers
             ],
-            "etcd": [_etcd_plain(server) for server in reply.etcd],
+            "etcd": [_etcd_to_json(server) for server in reply.etcd],
             "nodes": {enum_name(count.condition): count.count for count in reply.nodes},
             "slots": {enum_name(count.state): count.count for count in reply.slots},
             "crash_looping": sum(count.crash_looping for count in reply.slots),
@@ -130,7 +130,7 @@ class StatusView:
         }
 
 
-def _etcd_text(server: EtcdStatus) -> str:
+def _format_etcd_member(server: EtcdStatus) -> str:
     if not server.is_healthy:
         return f"{server.endpoint}: {'; '.join(server.problems) or 'does not answer'}"
     role = ", leads" if server.is_leader else ""
@@ -140,7 +140,7 @@ def _etcd_text(server: EtcdStatus) -> str:
     return f"{server.endpoint}: {server.version}{role}, {size}{quota}{problems}"
 
 
-def _etcd_plain(server: EtcdStatus) -> dict[str, object]:
+def _etcd_to_json(server: EtcdStatus) -> dict[str, object]:
     return {
         "endpoint": server.endpoint,
         "is_healthy": server.is_healthy,
@@ -193,11 +193,11 @@ class ExplainView:
         for restarting in self.reply.restarting:
             lines += _restart_lines(restarting)
         if service is not None:
-            known = "\n".join(lines)
-            known += "".join(
+            printed = "\n".join(lines)
+            printed += "".join(
                 f"{explanation.summary}. {explanation.smallest_change}" for explanation in pending
             )
-            lines += [problem for problem in service.problems if problem not in known]
+            lines += [problem for problem in service.problems if problem not in printed]
         if self.reply.job is not None:
             lines += job_lines(self.reply.job)
         elif service is not None and service.is_converged and not (service.problems or pending):
@@ -249,14 +249,14 @@ class ExplainView:
 def _restart_lines(restarting: RestartExplanation) -> list[str]:
     slot = restarting.slot
     lines = [f"{slot.service}.{slot.slot} on {restarting.node or 'an unknown node'}:"]
-    lines += [f"    {_attempt_text(attempt)}" for attempt in restarting.attempts]
+    lines += [f"    {_format_attempt(attempt)}" for attempt in restarting.attempts]
     if restarting.log_lines:
         lines.append("    its last output:")
         lines += [f"      {entry.line.decode(errors='replace')}" for entry in restarting.log_lines]
     return lines
 
 
-def _attempt_text(attempt: AttemptReport) -> str:
+def _format_attempt(attempt: AttemptReport) -> str:
     code = "" if attempt.exit_code is None else f", exit code {attempt.exit_code}"
     reason = f": {attempt.reason}" if attempt.reason else ""
     return f"attempt {attempt.attempt} {enum_name(attempt.state)}{code}{reason}"

@@ -29,8 +29,8 @@ class IngressView:
             (
                 status.route.url,
                 f"{status.service.project}/{status.service.service}:{status.route.port}",
-                *_traffic(status.traffic),
-                self._certificate(status),
+                *_format_traffic_cells(status.traffic),
+                self._describe_certificate(status),
             )
             for status in self.reply.routes
         )
@@ -38,7 +38,7 @@ class IngressView:
             ("URL", "SERVICE", "REQUESTS", "ERRORS", "P95", "CERTIFICATE"), rows, has_notes=True
         )
 
-    def _certificate(self, status: RouteStatus) -> str:
+    def _describe_certificate(self, status: RouteStatus) -> str:
         if not status.issuer:
             return ""
         kind, _, which = status.issuer.partition(" ")
@@ -72,7 +72,7 @@ class IngressView:
         }
 
 
-def _traffic(traffic: RouteTraffic | None) -> tuple[str, str, str]:
+def _format_traffic_cells(traffic: RouteTraffic | None) -> tuple[str, str, str]:
     """Return the request rate, the error rate and the 95th percentile latency."""
     if traffic is None or not traffic.requests_per_s:
         return ("", "", "") if traffic is None else ("0/s", "", "")

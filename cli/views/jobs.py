@@ -28,20 +28,24 @@ class JobsView:
         """Return one row per run; a job that never ran has one too."""
         rows: list[tuple[str, ...]] = []
         for job in self.jobs:
-            head = (f"{job.project}/{job.service}", _schedule(job), self._next(job))
+            head = (
+                f"{job.project}/{job.service}",
+                _format_schedule(job),
+                self._format_next_run(job),
+            )
             shown = job.runs if self.has_all else job.runs[:1]
             for run in shown or (None,):
-                rows.append((*head, *self._run(run), self._note(job, run)))
+                rows.append((*head, *self._format_run_cells(run), self._format_note(job, run)))
                 head = ("", "", "")
         columns = ("JOB", "SCHEDULE", "NEXT", "RUN", "STARTED", "TOOK", "EXIT", "NOTE")
         return Table(columns, tuple(rows), has_notes=True)
 
-    def _next(self, job: Job) -> str:
+    def _format_next_run(self, job: Job) -> str:
         if job.waits_unix_s:
             return "waits"
         return f"in {format_age(self.now_s, job.next_unix_s)}" if job.next_unix_s else ""
 
-    def _run(self, run: Run | None) -> tuple[str, ...]:
+    def _format_run_cells(self, run: Run | None) -> tuple[str, ...]:
         if run is None:
             return "", "", "", ""
         since = format_age(run.started_unix_s, self.now_s)
@@ -52,7 +56,7 @@ class JobsView:
             "" if run.exit_code is None else str(run.exit_code),
         )
 
-    def _note(self, job: Job, run: Run | None) -> str:
+    def _format_note(self, job: Job, run: Run | None) -> str:
         if run is not None and (run.reason or run.exit_code is None):
             return run.reason or "running"
         if run is not None and job.skipped_unix_s <= run.created_unix_s:
@@ -85,7 +89,7 @@ def job_lines(job: Job) -> list[str]:
     lines = []
     if job.schedule:
         then = f", next at {format_timestamp(job.next_unix_s)}" if job.next_unix_s else ""
-        lines.append(f"runs {_schedule(job)}{then}")
+        lines.append(f"runs {_format_schedule(job)}{then}")
     if job.waits_unix_s:
         lines.append(
             f"the run of {format_timestamp(job.waits_unix_s)} waits until the previous one "
@@ -106,7 +110,7 @@ def job_lines(job: Job) -> list[str]:
     return lines
 
 
-def _schedule(job: Job) -> str:
+def _format_schedule(job: Job) -> str:
     if job.schedule == ONLY_BY_HAND:
         return "by hand"
     return f"{job.schedule} {job.timezone}".rstrip()

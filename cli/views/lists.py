@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
-from dray.cli.views.taints import plain_taints
+from dray.cli.views.taints import taints_to_json
 from dray.cli.views.tasks import revision_of
 from dray.cli.views.text import (
     capacity_to_json,
@@ -46,7 +46,7 @@ _FAILED_ROLLOUT_TEXTS: Final = {
 }
 
 
-def _counts(slots: Sequence[SlotStateCount]) -> str:
+def _format_slot_counts(slots: Sequence[SlotStateCount]) -> str:
     return slots_text(slots) or "nothing"
 
 
@@ -63,7 +63,7 @@ class ProjectsView:
             (
                 project.name,
                 str(project.services),
-                "being removed" if project.is_removing else _counts(project.slots),
+                "being removed" if project.is_removing else _format_slot_counts(project.slots),
                 format_age(project.updated_unix_s, self.now_s),
                 str(sum(count.restarts for count in project.slots)),
                 ports_text(project.ports[:PORTS_SHOWN_MAX])
@@ -107,16 +107,16 @@ class NodesView:
                 *("NODE", "ROLE", "CONDITION", "AVAILABILITY", "ADDRESS", "TASKS"),
                 *("CPU RESERVED", "MEMORY RESERVED", "FAULTS"),
             ),
-            tuple(self._row(node) for node in self.nodes),
+            tuple(self._table_row(node) for node in self.nodes),
             has_notes=True,
             optional=("ADDRESS", "ROLE"),
         )
 
-    def _row(self, node: Node) -> tuple[str, ...]:
+    def _table_row(self, node: Node) -> tuple[str, ...]:
         info = node.info
         return (
             node.record.name,
-            _role(node),
+            _node_role(node),
             enum_name(node.condition),
             enum_name(node.record.availability),
             info.advertise_address if info else "",
@@ -151,13 +151,13 @@ class NodesView:
             "reserved": capacity_to_json(node.reserved),
             "used": used,
             "version": info.version if info else "",
-            "role": _role(node),
+            "role": _node_role(node),
             "engine_labels": dict(info.engine_labels) if info else {},
-            "taints": plain_taints(node.record.taints),
+            "taints": taints_to_json(node.record.taints),
         }
 
 
-def _role(node: Node) -> str:
+def _node_role(node: Node) -> str:
     """Return a node's role, as constraints on `node.role` name it."""
     return "manager" if node.record.is_manager else "worker"
 
@@ -277,7 +277,7 @@ class HistoryView:
                     revision.by,
                     short_digests(revision.spec.pinned_image.reference),
                     str(revision.spec.mode.replicas),
-                    ", ".join(self._notes(revision)),
+                    ", ".join(self._revision_notes(revision)),
                 )
                 for revision in self.revisions
             ),
@@ -285,13 +285,13 @@ class HistoryView:
             optional=("BY", "IMAGE"),
         )
 
-    def _notes(self, record: ServiceRecord) -> list[str]:
+    def _revision_notes(self, record: ServiceRecord) -> list[str]:
         notes = []
         if running := self._task_count(record):
             notes.append(f"{pluralize(running, 'task')} {'run' if running > 1 else 'runs'} it")
         if (share := self._traffic_percent(record)) is not None:
             notes.append(f"gets {share} % of the traffic")
-        if failure := self._failure(record):
+        if failure := self._describe_failed_rollout(record):
             notes.append(f"failed, {failure}")
         elif self._is_failed(record):
             notes.append("failed")
@@ -314,9 +314,9 @@ class HistoryView:
         return shares[0] if shares else None
 
     def _is_failed(self, record: ServiceRecord) -> bool:
-        return record.outcome.name == "FAILED" or bool(self._failure(record))
+        return record.outcome.name == "FAILED" or bool(self._describe_failed_rollout(record))
 
-    def _failure(self, record: ServiceRecord) -> str:
+    def _describe_failed_rollout(self, record: ServiceRecord) -> str:
         """Return what became of the update to a revision that has failed; else an empty text."""
         rollout = self.rollout
         if rollout is None or rollout.to_revision != record.revision:

@@ -15,9 +15,20 @@ if TYPE_CHECKING:
 __all__ = ["LineDecoder", "LinePrinter"]
 
 _LogSource: TypeAlias = "tuple[TaskId, int, LogStream | None]"
-_Utf8: Final = codecs.getincrementaldecoder("utf-8")
-_COLORS: Final = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)  # of terminals; red is for errors
-_PREFIX_MIN: Final = 12  # characters: short names line up
+_Utf8Decoder: Final = codecs.getincrementaldecoder("utf-8")
+_PREFIX_ANSI_COLORS: Final = (
+    36,
+    33,
+    32,
+    35,
+    34,
+    96,
+    93,
+    92,
+    95,
+    94,
+)  # of terminals; red is for errors
+_PREFIX_WIDTH_MIN: Final = 12  # characters: short names line up
 
 
 class LineDecoder:
@@ -30,7 +41,7 @@ class LineDecoder:
     def text(self, line: LogLine) -> str:
         """Return the text of a line, or of one part of it."""
         source = _source_of(line)
-        decoder = self._partial.pop(source, None) or _Utf8("replace")
+        decoder = self._partial.pop(source, None) or _Utf8Decoder("replace")
         if line.is_partial:
             self._partial[source] = decoder
         return decoder.decode(line.line, not line.is_partial)
@@ -45,10 +56,10 @@ class LinePrinter:
 
     def __init__(self, *, has_prefix: bool, has_time: bool, is_color: bool) -> None:
         """Choose what comes before a line."""
-        self._has_prefix = has_prefix
-        self._has_time = has_time
+        self._shows_prefix = has_prefix
+        self._shows_timestamps = has_time
         self._is_color = is_color
-        self._width = _PREFIX_MIN
+        self._prefix_width = _PREFIX_WIDTH_MIN
         self._partial: _LogSource | None = None  # the source of an unterminated line
         self._decoder = LineDecoder()
 
@@ -60,23 +71,23 @@ class LinePrinter:
         source, body = _source_of(line), self._decoder.text(line)
         head = ""
         if self._partial != source:
-            head = ("\n" if self._partial else "") + self._prefix(line)
+            head = ("\n" if self._partial else "") + self._format_prefix(line)
         if line.is_partial:
             self._partial = source
             return head + body
         self._partial = None
         return f"{head}{body}\n"
 
-    def _prefix(self, line: LogLine) -> str:
+    def _format_prefix(self, line: LogLine) -> str:
         head = ""
-        if self._has_prefix:
+        if self._shows_prefix:
             slot = line.slot
             name = f"{slot.service}.{slot.slot}" if slot else line.task_id[:8]
-            self._width = max(self._width, len(name))
-            head = f"{name:<{self._width}} | "
+            self._prefix_width = max(self._prefix_width, len(name))
+            head = f"{name:<{self._prefix_width}} | "
             if self._is_color:
-                color = _COLORS[zlib.crc32(name.encode()) % len(_COLORS)]
+                color = _PREFIX_ANSI_COLORS[zlib.crc32(name.encode()) % len(_PREFIX_ANSI_COLORS)]
                 head = f"\x1b[{color}m{head}\x1b[0m"
-        if self._has_time:
+        if self._shows_timestamps:
             head += f"{format_timestamp(line.unix_ns / 1e9)} "
         return head

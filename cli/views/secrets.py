@@ -46,7 +46,7 @@ def list_secrets(projects: Iterable[GetProjectResponse]) -> list[ListedSecret]:
         times = {time.key: time.updated_unix_s for time in reply.secret_times}
         users: dict[str, list[str]] = {}
         for service in spec.services:
-            for key in _secret_keys(service):
+            for key in _secret_names_used_by(service):
                 users.setdefault(key, []).append(service.name)
         listed += [
             ListedSecret(
@@ -62,7 +62,7 @@ def list_secrets(projects: Iterable[GetProjectResponse]) -> list[ListedSecret]:
     return listed
 
 
-def _secret_keys(service: ServiceSpec) -> set[str]:
+def _secret_names_used_by(service: ServiceSpec) -> set[str]:
     mounted = {mount.source for mount in service.task.container.secrets}
     return mounted | {route.certificate for route in service.dray.ingress}
 

@@ -24,13 +24,13 @@ class SecretsKeysView:
     def table(self) -> Table:
         """Return one row per key, then what is left to do."""
         reply = self.reply
-        rows = [(f"key {key.number:08x}", self._state(key)) for key in reply.keys]
+        rows = [(f"key {key.number:08x}", self._describe_key_state(key)) for key in reply.keys]
         rows.append(("values to encrypt again", str(reply.left) if reply.left else "nothing"))
         if reply.schedulers:
             rows.append(("schedulers without the newest key", ", ".join(reply.schedulers)))
         return Table(("WHAT", "HOW"), tuple(rows))
 
-    def _state(self, key: SecretsKey) -> str:
+    def _describe_key_state(self, key: SecretsKey) -> str:
         role = "encrypts and decrypts" if key.is_sealing else "decrypts"
         if not key.created_unix_s:
             return f"{role}; the first key"

@@ -38,7 +38,7 @@ class ImagesView:
                 placed.image.image_id.removeprefix("sha256:")[:SHORT_ID_LENGTH],
                 bytes_text(placed.image.size_bytes),
                 format_age(placed.image.created_unix_s, self.now_s),
-                _nodes_text(placed.nodes, len(self.nodes)),
+                _format_node_names(placed.nodes, len(self.nodes)),
                 str(placed.containers or ""),
             )
             for placed in images_by_name(self.nodes)
@@ -71,7 +71,7 @@ def _untagged_name(image: StoredImage) -> str:
     return short_digests(image.digests[0]) if image.digests else UNTAGGED_NAME
 
 
-def _nodes_text(names: Sequence[str], total: int) -> str:
+def _format_node_names(names: Sequence[str], total: int) -> str:
     if len(names) == total > 1:
         return f"all {total}"
     return ", ".join(names) if len(names) <= NODES_NAMED_MAX else f"{len(names)} of {total}"
@@ -143,10 +143,10 @@ def _describe_users(volume: StoredVolume, nodes_by_mount: Mapping[tuple[str, str
     if not volume.users and mount is not None and mount in nodes_by_mount:
         return f"left behind: {mount[0]} uses another volume on {nodes_by_mount[mount]}"
     # Nodes list a slot once for each of its containers, including those that have exited.
-    return ", ".join((*dict.fromkeys(volume.users), *_stale_note(volume)))
+    return ", ".join((*dict.fromkeys(volume.users), *_stale_copy_note(volume)))
 
 
-def _stale_note(volume: StoredVolume) -> tuple[str, ...]:
+def _stale_copy_note(volume: StoredVolume) -> tuple[str, ...]:
     generation = f" (generation {volume.generation})" if volume.generation else ""
     return (f"stale copy{generation}",) if volume.is_stale else ()
 
@@ -174,9 +174,9 @@ class DiskView:
 
     def table(self) -> Table:
         """Return one row per node, and the sum."""
-        rows = [(node, *_usage_cells([storage])) for node, storage in self.nodes.items()]
+        rows = [(node, *_disk_usage_cells([storage])) for node, storage in self.nodes.items()]
         if len(rows) > 1:
-            rows.append(("all", *_usage_cells(list(self.nodes.values()))))
+            rows.append(("all", *_disk_usage_cells(list(self.nodes.values()))))
         return Table(("NODE", "IMAGES", "UNUSED IMAGES", "VOLUMES", "BUILD CACHE"), tuple(rows))
 
     def plain(self) -> object:
@@ -185,8 +185,8 @@ class DiskView:
             {
                 "node": node,
                 "images": len(storage.images),
-                "images_bytes": _images_bytes(storage),
-                "unused_images_bytes": _unused_bytes(storage),
+                "images_bytes": _estimate_images_bytes(storage),
+                "unused_images_bytes": _unused_image_bytes(storage),
                 "volumes": len(storage.volumes),
                 "volumes_bytes": sum(volume.size_bytes or 0 for volume in storage.volumes),
                 "build_cache_bytes": storage.build_cache_bytes,
@@ -195,25 +195,25 @@ class DiskView:
         ]
 
 
-def _usage_cells(storages: Sequence[StorageAnswer]) -> tuple[str, ...]:
+def _disk_usage_cells(storages: Sequence[StorageAnswer]) -> tuple[str, ...]:
     images = sum(len(storage.images) for storage in storages)
     volumes = sum(len(storage.volumes) for storage in storages)
     sizes = [volume.size_bytes for storage in storages for volume in storage.volumes]
     size = bytes_text(sum(size_bytes or 0 for size_bytes in sizes))
     return (
-        f"{bytes_text(sum(map(_images_bytes, storages)))} in {images}",
-        bytes_text(sum(map(_unused_bytes, storages))),
+        f"{bytes_text(sum(map(_estimate_images_bytes, storages)))} in {images}",
+        bytes_text(sum(map(_unused_image_bytes, storages))),
         f"{size if None not in sizes else 'unknown'} in {pluralize(volumes, 'volume')}",
         bytes_text(sum(storage.build_cache_bytes or 0 for storage in storages)),
     )
 
 
-def _images_bytes(storage: StorageAnswer) -> int:
+def _estimate_images_bytes(storage: StorageAnswer) -> int:
     """Estimate the size of a node's images, counting shared layers about once."""
     unshared = sum(image.size_bytes - (image.shared_bytes or 0) for image in storage.images)
     return unshared + max((image.shared_bytes or 0 for image in storage.images), default=0)
 
 
-def _unused_bytes(storage: StorageAnswer) -> int:
+def _unused_image_bytes(storage: StorageAnswer) -> int:
     unused = (image for image in storage.images if not image.containers)
     return sum(image.size_bytes - (image.shared_bytes or 0) for image in unused)

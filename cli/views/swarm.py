@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 __all__ = ["SwarmMigratedView", "SwarmPlanView"]
 
-_MOVES: Final = {
+_MIGRATION_MODE_TEXTS: Final = {
     "beside": "starts here before it stops there",
     "paused": "pauses",
     "ended": "is not run again",
@@ -39,7 +39,7 @@ class SwarmPlanView:
                             service.count,
                             ", ".join(service.nodes),
                             ", ".join(service.ports),
-                            f"{_MOVES[service.move.value]}{reason}",
+                            f"{_MIGRATION_MODE_TEXTS[service.move.value]}{reason}",
                         )
                     )
         return Table(("STEP", "SERVICE", "REPLICAS", "DATA ON", "PORTS", "MOVES"), tuple(rows))
@@ -62,4 +62,6 @@ class SwarmMigratedView:
 
     def plain(self) -> object:
         """Return an object for each step."""
-        return [{"projects": list(n), "pause_s": round(p, 3)} for n, p in self.steps]
+        return [
+            {"projects": list(names), "pause_s": round(pause_s, 3)} for names, pause_s in self.steps
+        ]

@@ -19,7 +19,7 @@ __all__ = [
     "describe_evictions",
     "describe_update_risk",
     "format_taint",
-    "plain_taints",
+    "taints_to_json",
 ]
 
 
@@ -36,10 +36,10 @@ class TaintsView:
 
     def plain(self) -> object:
         """Return one object per taint; its keys are stable across versions."""
-        return plain_taints(self.taints)
+        return taints_to_json(self.taints)
 
 
-def plain_taints(taints: Sequence[Taint]) -> list[dict[str, str]]:
+def taints_to_json(taints: Sequence[Taint]) -> list[dict[str, str]]:
     """Return taints as JSON, with the keys and effects of `x-dray.tolerations`."""
     return [
         {"key": taint.key, "value": taint.value, "effect": enum_name(taint.effect)}

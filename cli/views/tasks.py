@@ -38,12 +38,12 @@ class TasksView:
                 *("SLOT", "STATE", "NODE", "REV", "SINCE", "RESTARTS"),
                 *("PORTS", "IMAGE", "ADDRESS", "REASON"),
             ),
-            tuple(self._row(task) for task in self.tasks),
+            tuple(self._table_row(task) for task in self.tasks),
             has_notes=True,
             optional=("ADDRESS", "IMAGE", "PORTS", "REV"),
         )
 
-    def _row(self, task: Task) -> tuple[str, ...]:
+    def _table_row(self, task: Task) -> tuple[str, ...]:
         slot, observed = task.slot, task.observed
         return (
             f"{slot.project}/{slot.service}.{slot.slot}",
@@ -55,14 +55,14 @@ class TasksView:
             ports_text(task.ports),
             short_digests(task.image),
             observed.address if observed and not task.is_replaced else "",
-            task.reason or _traffic_text(task),
+            task.reason or _format_traffic_share(task),
         )
 
     def plain(self) -> object:
         """Return one object per slot; its keys are stable across versions."""
-        return [self._plain(task) for task in self.tasks]
+        return [self._task_to_json(task) for task in self.tasks]
 
-    def _plain(self, task: Task) -> dict[str, object]:
+    def _task_to_json(self, task: Task) -> dict[str, object]:
         observed = task.observed
         return {
             "project": task.slot.project,
@@ -71,7 +71,7 @@ class TasksView:
             "task_id": task.task_id or "",
             "node": task.node_name,
             "state": task_state(task) if task.is_replaced else enum_name(task.state),
-            "health": enum_name(observed.health) if observed and _is_reported(task) else "",
+            "health": enum_name(observed.health) if observed and _has_current_report(task) else "",
             "image": task.image,
             "address": observed.address if observed else "",
             "since": format_timestamp(observed.since_unix_s) if observed else "",
@@ -90,7 +90,7 @@ class TasksView:
 def state_text(task: Task) -> str:
     """Return the state of a task, and that its health check has not succeeded yet."""
     is_unchecked = task.observed is not None and task.observed.health.name == "STARTING"
-    if is_unchecked and _is_reported(task) and not task.is_crash_looping:
+    if is_unchecked and _has_current_report(task) and not task.is_crash_looping:
         return f"{task_state(task)} (starting)"
     return task_state(task)
 
@@ -100,12 +100,12 @@ def restarts_of(task: Task) -> int:
     return restart_count(task.observed) if task.observed else 0
 
 
-def _is_reported(task: Task) -> bool:
+def _has_current_report(task: Task) -> bool:
     """Return whether a task's report reflects its current state."""
     return task.state.name != "UNKNOWN" and not task.is_replaced
 
 
-def _traffic_text(task: Task) -> str:
+def _format_traffic_share(task: Task) -> str:
     """Describe the traffic share of a task's revision during a canary update."""
     share = task.traffic_percent
     return "" if share is None else f"its revision gets {share} % of the traffic"

@@ -31,7 +31,7 @@ __all__ = [
 ]
 
 CRASH_LOOP: Final = "crash-loop"
-_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
+_BYTE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 _AGE_UNITS: Final = ((86_400.0, "d"), (3_600.0, "h"), (60.0, "min"), (1.0, "s"))
 
 
@@ -66,20 +66,20 @@ def format_age(unix_s: float, now_s: float) -> str:
     """Return how long ago a moment was, in one unit: "5 s", "3 h"; empty for 0: not known."""
     if not unix_s:
         return ""
-    passed_s = max(0.0, now_s - unix_s)
+    elapsed_s = max(0.0, now_s - unix_s)
     for step_s, unit in _AGE_UNITS:
-        if passed_s >= step_s:
-            return f"{passed_s / step_s:.0f} {unit}"
+        if elapsed_s >= step_s:
+            return f"{elapsed_s / step_s:.0f} {unit}"
     return "0 s"
 
 
 def bytes_text(size: int) -> str:
     """Return a size with three digits at most: "512 MiB"."""
     value, unit = float(size), 0
-    while value >= 1000 and unit < len(_UNITS) - 1:
+    while value >= 1000 and unit < len(_BYTE_UNITS) - 1:
         value, unit = value / 1024, unit + 1
     digits = 0 if unit == 0 or value >= 100 else 1
-    return f"{value:.{digits}f} {_UNITS[unit]}"
+    return f"{value:.{digits}f} {_BYTE_UNITS[unit]}"
 
 
 def cpus(millis: int) -> str:
@@ -161,7 +161,7 @@ def ports_text(ports: Iterable[PublishedPort]) -> str:
             runs[-1].append(port)
         else:
             runs.append([port])
-    return ", ".join(map(_port_range_text, runs))
+    return ", ".join(map(_format_port_mapping, runs))
 
 
 def _continues_range(before: PublishedPort, port: PublishedPort) -> bool:
@@ -175,15 +175,15 @@ def _continues_range(before: PublishedPort, port: PublishedPort) -> bool:
     )
 
 
-def _port_range_text(ports: Sequence[PublishedPort]) -> str:
+def _format_port_mapping(ports: Sequence[PublishedPort]) -> str:
     first, last = ports[0], ports[-1]
-    published = _range(first.published, last.published_end or last.published)
+    published = _format_port_range(first.published, last.published_end or last.published)
     host = f"[{first.host_ip}]" if ":" in first.host_ip else first.host_ip
     where = f"{host}:{published}" if host else published
-    return f"{where}->{_range(first.target, last.target)}/{enum_name(first.protocol)}"
+    return f"{where}->{_format_port_range(first.target, last.target)}/{enum_name(first.protocol)}"
 
 
-def _range(first: int, last: int) -> str:
+def _format_port_range(first: int, last: int) -> str:
     if not first:
         return "any"  # the node chooses it
     return str(first) if first == last else f"{first}-{last}"

@@ -41,10 +41,12 @@ class TopState:
             self._tasks.clear()
         for change in changes:
             if change.node is not None:
-                _put(self._nodes, change.node.record.node_id, change.node, change.is_deleted)
+                _upsert_or_delete(
+                    self._nodes, change.node.record.node_id, change.node, change.is_deleted
+                )
             if change.task is not None:
                 key = (change.task.slot, change.task.task_id)
-                _put(self._tasks, key, change.task, change.is_deleted)
+                _upsert_or_delete(self._tasks, key, change.task, change.is_deleted)
 
     def headline(self) -> str:
         """Return the cluster in one line."""
@@ -68,8 +70,8 @@ class TopState:
             sum(capacity.memory_bytes for capacity, _ in known),
         )
         return (
-            f"CPU {_bar(*cpu)} {cpus(cpu[0])} of {cpus(cpu[1])}   "
-            f"memory {_bar(*memory)} {bytes_text(memory[0])} of {bytes_text(memory[1])}"
+            f"CPU {_usage_bar(*cpu)} {cpus(cpu[0])} of {cpus(cpu[1])}   "
+            f"memory {_usage_bar(*memory)} {bytes_text(memory[0])} of {bytes_text(memory[1])}"
         )
 
     def tables(self, lines: int, now_s: float) -> tuple[Table, Table]:
@@ -95,29 +97,32 @@ class TopState:
 
     def tasks(self, rows_max: int, now_s: float) -> Table:
         """Return at most `rows_max` tasks: the unhealthy ones, then the busiest."""
-        top_tasks = heapq.nsmallest(rows_max, self._tasks.values(), key=self._rank)
+        top_tasks = heapq.nsmallest(rows_max, self._tasks.values(), key=self._task_sort_key)
         columns: tuple[str, ...] = ("SLOT", "STATE", "NODE", "CPU", "MEMORY", "SINCE")
         rows: tuple[tuple[str, ...], ...] = tuple(_task_row(task, now_s) for task in top_tasks)
         if any(task.usage and task.usage.requests_millis for task in top_tasks):
             columns = (*columns, "REQUESTS")
-            rows = tuple((*row, _requests(task)) for row, task in zip(rows, top_tasks, strict=True))
+            rows = tuple(
+                (*row, _format_request_rate(task))
+                for row, task in zip(rows, top_tasks, strict=True)
+            )
         return Table(columns, rows)
 
-    def _rank(self, task: Task) -> tuple[bool, int, SlotKey]:
+    def _task_sort_key(self, task: Task) -> tuple[bool, int, SlotKey]:
         used = task.usage.cpu_millis if task.usage is not None else 0
         return (task.state in _HEALTHY_STATES and not task.is_crash_looping, -used, task.slot)
 
 
-def _share(used: int, total: int) -> float:
+def _used_fraction(used: int, total: int) -> float:
     """Return which part of a whole is used, 0 to 1; 0 when the whole is not known."""
     return min(1.0, used / total) if total else 0.0
 
 
-def _put(known: dict[K, V], key: K, value: V, is_deleted: bool) -> None:
+def _upsert_or_delete(objects: dict[K, V], key: K, value: V, is_deleted: bool) -> None:
     if is_deleted:
-        known.pop(key, None)
+        objects.pop(key, None)
     else:
-        known[key] = value
+        objects[key] = value
 
 
 def _is_healthy(node: Node) -> bool:
@@ -136,18 +141,18 @@ def _node_row(node: Node) -> tuple[str, ...]:
     return (
         node.record.name,
         condition,
-        f"{_bar(usage.cpu_millis, capacity.cpu_millis)} {cpus(usage.cpu_millis)}",
-        f"{_bar(usage.memory_bytes, capacity.memory_bytes)} {bytes_text(usage.memory_bytes)}",
+        f"{_usage_bar(usage.cpu_millis, capacity.cpu_millis)} {cpus(usage.cpu_millis)}",
+        f"{_usage_bar(usage.memory_bytes, capacity.memory_bytes)} {bytes_text(usage.memory_bytes)}",
         str(node.tasks),
     )
 
 
-def _bar(used: int, total: int) -> str:
-    filled = round(_share(used, total) * _BAR_WIDTH)
+def _usage_bar(used: int, total: int) -> str:
+    filled = round(_used_fraction(used, total) * _BAR_WIDTH)
     return "█" * filled + "░" * (_BAR_WIDTH - filled)
 
 
-def _requests(task: Task) -> str:
+def _format_request_rate(task: Task) -> str:
     """Return the rate of requests that the proxies send to a task."""
     millis = task.usage.requests_millis if task.usage else 0
     return f"{millis / 1000:.3g}/s" if millis < 1_000_000 else f"{millis / 1000:.0f}/s"

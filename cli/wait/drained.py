@@ -18,7 +18,7 @@ __all__ = ["DrainProblems", "predict_drain_problems"]
 
 STORAGE_TIMEOUT_S: Final = 2.0  # a node is often drained because it does not respond
 _ACTIVE_STATES: Final = frozenset({SlotState.RUNNING, SlotState.STARTING, SlotState.UNHEALTHY})
-_NAMES_MAX: Final = 3
+_NAMES_SHOWN_MAX: Final = 3
 
 
 class DrainProblems(NamedTuple):
@@ -55,7 +55,7 @@ async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
     ]
     with_data = moving & await _slots_with_anonymous_volumes(client, node) if moving else set()
     return DrainProblems(
-        _describe_staying(staying) if staying else "",
+        _describe_unmovable_tasks(staying) if staying else "",
         _describe_data_left_behind(with_data) if with_data else "",
     )
 
@@ -74,11 +74,11 @@ async def _slots_with_anonymous_volumes(client: Client, node: str) -> set[SlotKe
     }
 
 
-def _describe_staying(slots: Collection[SlotKey]) -> str:
+def _describe_unmovable_tasks(slots: Collection[SlotKey]) -> str:
     services = list(dict.fromkeys(f"{slot.project}/{slot.service}" for slot in slots))
     count = "1 task stays" if len(slots) == 1 else f"{len(slots)} tasks stay"
     return (
-        f"{count} until another node can take them ({_join_some(services)}); "
+        f"{count} until another node can take them ({_join_truncated(services)}); "
         f"`dray explain {services[0]}` says why"
     )
 
@@ -86,13 +86,13 @@ def _describe_staying(slots: Collection[SlotKey]) -> str:
 def _describe_data_left_behind(slots: Collection[SlotKey]) -> str:
     names = (f"{slot.project}/{slot.service}.{slot.slot}" for slot in sorted(slots))
     return (
-        f"{_join_some(names)} will start on another node without the data of "
+        f"{_join_truncated(names)} will start on another node without the data of "
         f"{'its' if len(slots) == 1 else 'their'} anonymous volumes, which stays here "
         "(`dray volume ls`)"
     )
 
 
-def _join_some(names: Iterable[str]) -> str:
+def _join_truncated(names: Iterable[str]) -> str:
     listed = list(names)
-    more = f" and {len(listed) - _NAMES_MAX} more" if len(listed) > _NAMES_MAX else ""
-    return ", ".join(listed[:_NAMES_MAX]) + more
+    more = f" and {len(listed) - _NAMES_SHOWN_MAX} more" if len(listed) > _NAMES_SHOWN_MAX else ""
+    return ", ".join(listed[:_NAMES_SHOWN_MAX]) + more

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 __all__ = ["warn_about_overwritten", "was_replaced"]
 
 SERVICES_CHECKED_MAX: Final = 50  # each takes a call, and nobody reads more
-_CHANGED: Final = (ChangeKind.REPLACED, ChangeKind.UPDATED)
-_GONE: Final = (ChangeKind.REMOVED, ChangeKind.KEPT)
-_RESTART_PATH: Final = "x-dray restart"  # the same file, with new tasks
+_MODIFYING_CHANGE_KINDS: Final = (ChangeKind.REPLACED, ChangeKind.UPDATED)
+_NOT_APPLIED_CHANGE_KINDS: Final = (ChangeKind.REMOVED, ChangeKind.KEPT)
+_RESTART_DIFF_PATH: Final = "x-dray restart"  # the same file, with new tasks
 
 
 async def warn_about_overwritten(
@@ -44,7 +44,7 @@ async def warn_about_overwritten(
         read_ago_s: How long before the response the file was read, seconds.
     """
     with contextlib.suppress(DrayError):  # the write succeeded; the warning is optional
-        for change in [change for change in changes if change.kind in _CHANGED][
+        for change in [change for change in changes if change.kind in _MODIFYING_CHANGE_KINDS][
             :SERVICES_CHECKED_MAX
         ]:
             new, old = [
@@ -57,7 +57,9 @@ async def warn_about_overwritten(
                 continue
             what = f"{project}/{change.service} had been changed by somebody else"
             context.warn(f"warning: {what} since this file was read; this file overwrites that:")
-            for line in await _differences(client, project, change.service, 0, change.old_revision):
+            for line in await _fetch_diff_lines(
+                client, project, change.service, 0, change.old_revision
+            ):
                 context.warn(line)
 
 
@@ -74,9 +76,9 @@ async def was_replaced(
     """
     is_replaced = False
     with contextlib.suppress(DrayError):
-        for change in [change for change in changes if change.kind not in _GONE][
-            :SERVICES_CHECKED_MAX
-        ]:
+        for change in [
+            change for change in changes if change.kind not in _NOT_APPLIED_CHANGE_KINDS
+        ][:SERVICES_CHECKED_MAX]:
             name = f"{project}/{change.service}"
             try:
                 service = (await client.get_service(project, change.service)).service
@@ -87,7 +89,9 @@ async def was_replaced(
             newest = service.record.revision if service is not None else change.revision
             if newest <= change.revision:
                 continue
-            lines = await _differences(client, project, change.service, change.revision, newest)
+            lines = await _fetch_diff_lines(
+                client, project, change.service, change.revision, newest
+            )
             if lines:
                 context.warn(
                     f"{name} was changed by somebody else meanwhile, and differs from this file:"
@@ -98,7 +102,7 @@ async def was_replaced(
     return is_replaced
 
 
-async def _differences(
+async def _fetch_diff_lines(
     client: Client, project: str, service: str, before: int, after: int
 ) -> list[str]:
     """Return what differs between two revisions; 0: the one before. Restarts are no difference."""
@@ -106,5 +110,5 @@ async def _differences(
         reply = await client.diff_revisions(project, service, before or after - 1, after)
     except NotFound:  # its first one, or the one before is no longer kept
         return []
-    changes = tuple(change for change in reply.changes if change.path != _RESTART_PATH)
+    changes = tuple(change for change in reply.changes if change.path != _RESTART_DIFF_PATH)
     return change_lines(project, [ServiceChange(service, ChangeKind.UPDATED, changes=changes)])[1:]

@@ -49,15 +49,15 @@ async def finish(client: Client, context: Context, run_id: RequestId, timeout_s:
 
 async def _wait_for_run(client: Client, run_id: RequestId, line: StatusLine) -> RebalanceRun | None:
     """Return the run when it has ended; None: another one has taken its place."""
-    is_known = False
+    was_current = False
     while True:
         run = (await client.get_rebalancing()).run
-        is_mine = run is not None and run.run_id == run_id
-        if run is not None and is_mine:
+        is_current = run is not None and run.run_id == run_id
+        if run is not None and is_current:
             line.show(f"{pluralize(run.moved, 'task')} moved, {len(run.moves)} still moving")
             if run.ended_unix_s:
                 return run
-        elif is_known:
+        elif was_current:
             return None
-        is_known = is_mine
+        was_current = is_current
         await asyncio.sleep(POLL_INTERVAL_S)

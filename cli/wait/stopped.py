@@ -56,7 +56,7 @@ async def confirm_stopped(client: Client, context: Context, tasks: Sequence[Task
     for node in (await client.list_nodes()).nodes if tasks else ():
         if node.condition is not NodeCondition.DOWN:
             continue
-        if names := _format_names(task for task in tasks if _may_run_on(node, task)):
+        if names := _format_slot_names(task for task in tasks if _may_still_run_on(node, task)):
             name = node.record.name
             context.warn(
                 f"{names} may still run on node {name}, which is down, until it reconnects; "
@@ -66,7 +66,7 @@ async def confirm_stopped(client: Client, context: Context, tasks: Sequence[Task
     return status
 
 
-def _may_run_on(node: Node, task: Task) -> bool:
+def _may_still_run_on(node: Node, task: Task) -> bool:
     """Return whether a task was on a node that is down, which never reported its end."""
     if task.node_id != node.record.node_id:
         return False
@@ -78,7 +78,7 @@ def _may_run_on(node: Node, task: Task) -> bool:
     return report.next_attempt_unix_s > 0
 
 
-def _format_names(tasks: Iterable[Task]) -> str:
+def _format_slot_names(tasks: Iterable[Task]) -> str:
     names = sorted({f"{task.slot.service}.{task.slot.slot}" for task in tasks})
     more = len(names) - NAMES_SHOWN_MAX
     return ", ".join(names[:NAMES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")

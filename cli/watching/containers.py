@@ -37,28 +37,28 @@ class ContainerSync:
     def __init__(self, project: str, report: Callable[[str], None]) -> None:
         """Start without changes; `report` receives progress messages."""
         self._project = project
-        self._say = report
-        self._accumulated: dict[str, WatchActions] = {}
-        self._synced: set[tuple[TaskId, int]] = set()  # up to date
-        self._failed: set[tuple[TaskId, int]] = set()  # their failure was reported
+        self._report = report
+        self._changes_since_build: dict[str, WatchActions] = {}
+        self._synced_attempts: set[tuple[TaskId, int]] = set()  # up to date
+        self._failed_attempts: set[tuple[TaskId, int]] = set()  # their failure was reported
 
     def forget(self, service: str) -> None:
         """Forget the files of a service: its new image has them."""
-        self._accumulated.pop(service, None)
+        self._changes_since_build.pop(service, None)
 
     @property
     def is_empty(self) -> bool:
         """Whether a new container needs nothing."""
-        return not self._accumulated
+        return not self._changes_since_build
 
     def take(self, works: Mapping[str, WatchActions]) -> None:
         """Add changes to those that new containers get."""
-        for service, work in works.items():
-            total = self._accumulated.setdefault(service, WatchActions())
-            total.removals = (total.removals - work.copies.keys()) | work.removals
-            total.copies |= work.copies
-            total.commands |= work.commands
-            for path in work.removals:
+        for service, actions in works.items():
+            total = self._changes_since_build.setdefault(service, WatchActions())
+            total.removals = (total.removals - actions.copies.keys()) | actions.removals
+            total.copies |= actions.copies
+            total.commands |= actions.commands
+            for path in actions.removals:
                 total.copies.pop(path, None)
 
     async def bring(self, client: Client, works: Mapping[str, WatchActions]) -> None:
@@ -68,9 +68,11 @@ class ContainerSync:
             DrayError: The cluster does not respond. The next call syncs everything again.
         """
         try:
-            tasks = (await client.list_tasks(self._project, sorted(self._accumulated))).tasks
+            tasks = (
+                await client.list_tasks(self._project, sorted(self._changes_since_build))
+            ).tasks
         except DrayError:
-            self._synced.clear()
+            self._synced_attempts.clear()
             raise
         for task in tasks:
             if task.state in _RUNNING_STATES and task.task_id and task.observed:
@@ -80,36 +82,40 @@ class ContainerSync:
         assert task.task_id is not None
         assert task.observed is not None
         key = (task.task_id, task.observed.attempt)
-        work = latest if key in self._synced else self._accumulated[task.slot.service]
-        if work is None:
+        actions = (
+            latest if key in self._synced_attempts else self._changes_since_build[task.slot.service]
+        )
+        if actions is None:
             return
         where = f"{task.slot.service}.{task.slot.slot}"
         target = TaskTarget(task.task_id, task.slot.project)
-        self._synced.discard(key)
+        self._synced_attempts.discard(key)
         try:
-            obstacles, removals = _split_removals(work)
-            await _remove(client, target, obstacles)
-            if work.copies:
-                await _copy(client, target, work.copies)
-            await _remove(client, target, removals)
-            self._synced.add(key)
-            for command, user in work.commands.items():
-                await _run(client, target, command, user)
+            obstacles, removals = _split_removals(actions)
+            await _remove_in_container(client, target, obstacles)
+            if actions.copies:
+                await _copy_into_container(client, target, actions.copies)
+            await _remove_in_container(client, target, removals)
+            self._synced_attempts.add(key)
+            for command, user in actions.commands.items():
+                await _exec_in_container(client, target, command, user)
         except DrayError as error:
-            if latest is not None or key not in self._failed:  # do not repeat it on retries
-                self._say(f"{where}: {error}")
-            self._failed.add(key)
+            if (
+                latest is not None or key not in self._failed_attempts
+            ):  # do not repeat it on retries
+                self._report(f"{where}: {error}")
+            self._failed_attempts.add(key)
             if not error.retryable:  # such as an image without `rm`: wait for a change
-                self._synced.add(key)
+                self._synced_attempts.add(key)
             return
-        self._failed.discard(key)
-        names = [os.path.basename(path) for path in (*work.copies.values(), *work.removals)]
+        self._failed_attempts.discard(key)
+        names = [os.path.basename(path) for path in (*actions.copies.values(), *actions.removals)]
         if names:
             what = names[0] if len(names) == 1 else f"{len(names)} files"
-            self._say(f"{where}: {what} updated")
+            self._report(f"{where}: {what} updated")
 
 
-def _split_removals(work: WatchActions) -> tuple[set[str], set[str]]:
+def _split_removals(actions: WatchActions) -> tuple[set[str], set[str]]:
     """Return the paths to remove before the copy, and those to remove after it.
 
     A copy never replaces a directory with a file or the reverse, so what changed its kind on this
@@ -119,26 +125,30 @@ def _split_removals(work: WatchActions) -> tuple[set[str], set[str]]:
     def parents(paths: Iterable[str]) -> set[str]:
         return {str(parent) for path in paths for parent in PurePosixPath(path).parents}
 
-    obstacles = (parents(work.removals) & set(work.copies)) | (parents(work.copies) & work.removals)
-    return obstacles, work.removals - obstacles
+    obstacles = (parents(actions.removals) & set(actions.copies)) | (
+        parents(actions.copies) & actions.removals
+    )
+    return obstacles, actions.removals - obstacles
 
 
-async def _remove(client: Client, target: TaskTarget, paths: set[str]) -> None:
+async def _remove_in_container(client: Client, target: TaskTarget, paths: set[str]) -> None:
     if paths:
-        await _run(client, target, ("rm", "-rf", "--", *sorted(paths)), "root")
+        await _exec_in_container(client, target, ("rm", "-rf", "--", *sorted(paths)), "root")
 
 
-async def _copy(client: Client, target: TaskTarget, files: Mapping[str, str]) -> None:
+async def _copy_into_container(
+    client: Client, target: TaskTarget, files: Mapping[str, str]
+) -> None:
     async def pieces(archive: IO[bytes]) -> AsyncIterator[bytes]:
         while piece := await asyncio.to_thread(archive.read, CHUNK_BYTES):
             yield piece
 
     with tempfile.TemporaryFile() as archive:
-        await asyncio.to_thread(_pack, archive, dict(files))
+        await asyncio.to_thread(_write_tar_archive, archive, dict(files))
         await client.copy_to_task(CopyOptions(target, "/"), pieces(archive))
 
 
-def _pack(archive: IO[bytes], files: Mapping[str, str]) -> None:
+def _write_tar_archive(archive: IO[bytes], files: Mapping[str, str]) -> None:
     """Write files into an archive under the paths that they get; without those that are gone.
 
     Raises:
@@ -162,7 +172,9 @@ def _pack(archive: IO[bytes], files: Mapping[str, str]) -> None:
     archive.seek(0)
 
 
-async def _run(client: Client, target: TaskTarget, command: tuple[str, ...], user: str) -> None:
+async def _exec_in_container(
+    client: Client, target: TaskTarget, command: tuple[str, ...], user: str
+) -> None:
     """Run a command in a container to its end.
 
     Raises:

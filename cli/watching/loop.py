@@ -100,38 +100,38 @@ def _apply_actions(
     context: Context,
     deploy: Deploy,
     containers: ContainerSync,
-    works: Mapping[str, WatchActions],
+    actions_by_service: Mapping[str, WatchActions],
     report: Callable[[str], None],
 ) -> None:
     """Run the actions; a failure is printed and does not stop the watch."""
     copied = {
-        name: work
-        for name, work in works.items()
-        if not work.is_built and (work.copies or work.removals)
+        name: actions
+        for name, actions in actions_by_service.items()
+        if not actions.is_built and (actions.copies or actions.removals)
     }
     containers.take(copied)
-    for service, work in works.items():
-        if not (work.is_built or work.is_deployed or work.is_restarted):
+    for service, actions in actions_by_service.items():
+        if not (actions.is_built or actions.is_deployed or actions.is_restarted):
             continue
         flags = argparse.Namespace(**vars(args))
         flags.services, flags.no_deps, flags.remove_orphans = [service], True, False
         flags.scales = [scale for scale in args.scales if scale[0] == service]
-        flags.build, flags.no_build = work.is_built, not work.is_built
-        flags.force_recreate = work.is_restarted
-        report(f"{service}: {'building it again' if work.is_built else 'restarting it'}")
+        flags.build, flags.no_build = actions.is_built, not actions.is_built
+        flags.force_recreate = actions.is_restarted
+        report(f"{service}: {'building it again' if actions.is_built else 'restarting it'}")
         try:
-            if deploy(flags, context) == ExitCode.CONVERGED and work.is_built:
+            if deploy(flags, context) == ExitCode.CONVERGED and actions.is_built:
                 containers.forget(service)
         except DrayError as error:
             context.warn(str(error))
     if not containers.is_empty:
         try:
-            asyncio.run(_sync(context, containers, copied))
+            asyncio.run(_sync_containers(context, containers, copied))
         except DrayError as error:
             context.warn(str(error))
 
 
-async def _sync(
+async def _sync_containers(
     context: Context, containers: ContainerSync, works: Mapping[str, WatchActions]
 ) -> None:
     async with connected(context) as client:

@@ -46,7 +46,7 @@ def with_sync_restart_files(
             mount
             for rule in restart_rules
             if rule.service == service.name
-            for mount in _mounts(rule, files)
+            for mount in _bind_mounts_for_rule(rule, files)
             if mount.target not in taken
         ]
         return _with_mounts(service, tuple(mounts))
@@ -65,7 +65,7 @@ def with_sync_restart_files(
     return dataclasses.replace(converted, services=tuple(services))
 
 
-def _mounts(rule: WatchRule, files: LocalFiles) -> list[Mount]:
+def _bind_mounts_for_rule(rule: WatchRule, files: LocalFiles) -> list[Mount]:
     if os.path.isfile(rule.path):
         names: Sequence[str] | None = ("",)
     else:

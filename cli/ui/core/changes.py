@@ -187,7 +187,7 @@ def _names_or_count(names: Sequence[str], noun: str) -> str:
 def scale_question(
     change: Scale, actions: Sequence[PlannedAction], services: Mapping[str, Service]
 ) -> Confirmation:
-    """Return the question before services are scaled; `services` are all that are known, by key."""
+    """Return the confirmation for scaling; `services` are all known ones, by key."""
     keys = [service_key(change.project, name) for name in change.services]
     names = _names_or_count(keys, "service")
     replicas = pluralize(change.replicas, "replica")
@@ -205,7 +205,7 @@ def scale_question(
 
 
 def restart_question(change: Restart, services: Mapping[str, Service]) -> Confirmation:
-    """Return the question before tasks are replaced; `services` are all that are known, by key."""
+    """Return the confirmation for a restart; `services` are all known ones, by key."""
     names = [service_key(service.project, service.service) for service in change.services]
     lines = []
     for name in names[:ACTIONS_SHOWN_MAX]:
@@ -223,7 +223,7 @@ def restart_question(change: Restart, services: Mapping[str, Service]) -> Confir
 def revert_question(
     change: Revert, found: ServiceChange | None, *, is_proven: bool = True
 ) -> Confirmation:
-    """Return the question before a service is reverted; `found` is what would differ."""
+    """Return the confirmation for reverting a service; `found` has the differences."""
     name = f"{change.service.project}/{change.service.service}"
     title = f"Revert {name} to revision {change.revision}"
     lines = ["What changes:"]
@@ -239,7 +239,7 @@ def revert_question(
 
 
 def start_question(change: Start) -> Confirmation:
-    """Return the question before stopped services run again; `change` says with how many."""
+    """Return the confirmation for starting stopped services."""
     counts = [
         f"{service}: {pluralize(number, 'replica')}"
         for service, number in zip(change.services, change.replicas, strict=True)
@@ -253,7 +253,7 @@ def start_question(change: Start) -> Confirmation:
 
 
 def run_question(change: RunJob) -> Confirmation:
-    """Return the question before a job runs."""
+    """Return the confirmation for running a job."""
     name = f"{change.service.project}/{change.service.service}"
     return Confirmation(
         change, f"Run {name} now", ("Its schedule stays as it is.",), f"{name} is running"
@@ -261,7 +261,7 @@ def run_question(change: RunJob) -> Confirmation:
 
 
 def remove_question(change: Remove, services: Mapping[str, Service]) -> Confirmation:
-    """Return the question before services go; `services` are all that are known, by key."""
+    """Return the confirmation for removing services; `services` are all known ones, by key."""
     removed = [
         service
         for service in services.values()
@@ -280,7 +280,7 @@ def remove_question(change: Remove, services: Mapping[str, Service]) -> Confirma
 
 
 def images_question(change: RemoveImages) -> Confirmation:
-    """Return the question before images are removed; `change` says which, node by node."""
+    """Return the confirmation for removing images."""
     lines = [line.rstrip() for prune in change.prunes for line in prune_lines(prune)]
     if len(lines) > ACTIONS_SHOWN_MAX:
         lines = [*lines[: ACTIONS_SHOWN_MAX - 1], f"and {len(lines) - ACTIONS_SHOWN_MAX + 1} more"]
@@ -294,7 +294,7 @@ def images_question(change: RemoveImages) -> Confirmation:
 
 
 def volumes_question(change: RemoveVolumes) -> Confirmation:
-    """Return the question before volumes are removed."""
+    """Return the confirmation for removing volumes."""
     lines = []
     for volume in change.volumes[:ACTIONS_SHOWN_MAX]:
         size = volume.volume.size_bytes
@@ -309,7 +309,7 @@ def volumes_question(change: RemoveVolumes) -> Confirmation:
     return Confirmation(change, f"Remove {names}", tuple(lines), f"Removed {names}")
 
 
-_AVAILABILITY_TEXTS = {
+_VERB_AND_EFFECT_BY_AVAILABILITY = {
     Availability.DRAIN: ("Drain", "gets no new tasks, and its tasks move away"),
     Availability.PAUSE: ("Pause", "gets no new tasks; its tasks stay"),
     Availability.ACTIVE: ("Activate", "gets new tasks again"),
@@ -319,14 +319,14 @@ _AVAILABILITY_TEXTS = {
 def node_question(
     change: SetAvailability, actions: Sequence[PlannedAction], stays: Sequence[str] = ()
 ) -> Confirmation:
-    """Return the question before nodes are drained, paused or activated.
+    """Return the confirmation for draining, pausing or activating nodes.
 
     Args:
         change: What is wanted.
         actions: What the leader would do.
         stays: Of a drain: which tasks could not move, a sentence a node.
     """
-    verb, meaning = _AVAILABILITY_TEXTS[change.wanted]
+    verb, meaning = _VERB_AND_EFFECT_BY_AVAILABILITY[change.wanted]
     names = _names_or_count(change.nodes, "node")
     lines = [f"{name} {meaning}." for name in change.nodes[:ACTIONS_SHOWN_MAX]]
     if len(change.nodes) > ACTIONS_SHOWN_MAX:

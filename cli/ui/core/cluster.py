@@ -43,21 +43,21 @@ class ClusterObjects:
         for change in changes:
             gone = change.is_deleted
             if (task := change.task) is not None:
-                _put(self.tasks, task_key(task), task, gone)
+                _upsert_or_delete(self.tasks, task_key(task), task, gone)
             elif (service := change.service) is not None:
                 key = service_key(service.record.project, service.record.spec.name)
-                _put(self.services, key, service, gone)
+                _upsert_or_delete(self.services, key, service, gone)
             elif (node := change.node) is not None:
-                _put(self.nodes, node_key(node.record.name), node, gone)
+                _upsert_or_delete(self.nodes, node_key(node.record.name), node, gone)
             elif (project := change.project) is not None:
-                _put(self.projects, project.name, project, gone)
+                _upsert_or_delete(self.projects, project.name, project, gone)
 
 
-def _put(known: dict[str, _V], key: str, value: _V, is_deleted: bool) -> None:
+def _upsert_or_delete(objects: dict[str, _V], key: str, value: _V, is_deleted: bool) -> None:
     if is_deleted:
-        known.pop(key, None)
+        objects.pop(key, None)
     else:
-        known[key] = value
+        objects[key] = value
 
 
 class ClusterState:
@@ -74,55 +74,58 @@ class ClusterState:
         self.shown = ClusterObjects()
         self.version = 0
         self.is_known = False
-        self._pending: ClusterObjects | None = (
+        self._pending_snapshot: ClusterObjects | None = (
             None  # the incoming snapshot, until it replaces `shown`
         )
         self._is_pending_complete = False
-        self._is_observed = False
-        self._last_current_s = 0.0  # when the shown state was last known to be current
-        self._lost, self._disconnected_at_s = "", 0.0
+        self._has_leader = False
+        self._last_up_to_date_unix_s = 0.0  # when the shown state was last known to be current
+        self._disconnect_reason, self._disconnected_at_s = "", 0.0
 
     def take(self, reply: WatchResponse, now_s: float) -> None:
         """Apply a watch response; `now_s` is the wall clock."""
         is_observed = reply.header.is_observed
         if reply.header.cluster_id is not None:
-            self._lost = ""
-        if reply.is_reset or (self._pending is None and not self.is_known):
-            self._pending, self._is_pending_complete = ClusterObjects(), False
-        elif self._pending is None and self._is_observed and not is_observed:
-            self._pending, self._is_pending_complete = self.shown.copy(), True
-        target = self.shown if self._pending is None else self._pending
+            self._disconnect_reason = ""
+        if reply.is_reset or (self._pending_snapshot is None and not self.is_known):
+            self._pending_snapshot, self._is_pending_complete = ClusterObjects(), False
+        elif self._pending_snapshot is None and self._has_leader and not is_observed:
+            self._pending_snapshot, self._is_pending_complete = self.shown.copy(), True
+        target = self.shown if self._pending_snapshot is None else self._pending_snapshot
         target.take(reply.changes)
         self._is_pending_complete |= reply.is_complete
-        if self._pending is None:
+        if self._pending_snapshot is None:
             self.version += bool(reply.changes)
-        elif self._is_pending_complete and self._may_replace(is_observed, now_s):
-            self.shown, self._pending = self._pending, None
-            self._is_observed, self.is_known = is_observed, True
+        elif self._is_pending_complete and self._may_replace_displayed_state(is_observed, now_s):
+            self.shown, self._pending_snapshot = self._pending_snapshot, None
+            self._has_leader, self.is_known = is_observed, True
             self.version += 1
-        if self._pending is None and is_observed:
-            self._is_observed, self._last_current_s = True, now_s
+        if self._pending_snapshot is None and is_observed:
+            self._has_leader, self._last_up_to_date_unix_s = True, now_s
 
-    def _may_replace(self, is_observed: bool, now_s: float) -> bool:
+    def _may_replace_displayed_state(self, is_observed: bool, now_s: float) -> bool:
         return (
-            is_observed or not self._is_observed or now_s - self._last_current_s > STALE_STATE_TTL_S
+            is_observed
+            or not self._has_leader
+            or now_s - self._last_up_to_date_unix_s > STALE_STATE_TTL_S
         )
 
     def mark_disconnected(self, reason: str, now_s: float) -> None:
         """Record that the connection broke; the next response clears that."""
-        self._disconnected_at_s = self._disconnected_at_s if self._lost else now_s
-        self._lost = reason
+        self._disconnected_at_s = self._disconnected_at_s if self._disconnect_reason else now_s
+        self._disconnect_reason = reason
 
     def staleness_warning(self, now_s: float) -> str:
         """Return why what is shown may be out of date; empty: it is not."""
         if not self.is_known:
-            return self._lost
-        old_s = max(0.0, now_s - self._last_current_s)
-        since = f"this is the state of {old_s:.0f} s ago" if self._last_current_s else ""
-        if self._lost and now_s - self._disconnected_at_s > OUTAGE_GRACE_S:
-            return f"No connection; {since or 'no states are known'}. Trying again: {self._lost}"
-        if self._pending is not None and self._is_pending_complete:
+            return self._disconnect_reason
+        old_s = max(0.0, now_s - self._last_up_to_date_unix_s)
+        since = f"this is the state of {old_s:.0f} s ago" if self._last_up_to_date_unix_s else ""
+        if self._disconnect_reason and now_s - self._disconnected_at_s > OUTAGE_GRACE_S:
+            age = since or "no states are known"
+            return f"No connection; {age}. Trying again: {self._disconnect_reason}"
+        if self._pending_snapshot is not None and self._is_pending_complete:
             return f"No scheduler leads at the moment; {since}"
-        if not self._is_observed:
+        if not self._has_leader:
             return "No scheduler leads, so the states of nodes and tasks are unknown"
         return ""

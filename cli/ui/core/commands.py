@@ -28,24 +28,24 @@ _DRAIN, _PAUSE, _ACTIVE = Availability.DRAIN, Availability.PAUSE, Availability.A
 _LIST_PAGES: Final = frozenset(PageKind) - TEXT_PAGES - {PageKind.GRAPHS}
 _TASK_PAGES: Final = frozenset({PageKind.TASKS, PageKind.USE})
 _SERVICE_PAGES: Final = _TASK_PAGES | {PageKind.SERVICES, PageKind.JOBS}
-_SERVICE_CONTEXT_PAGES: Final = _SERVICE_PAGES | {
+_PAGES_ABOUT_A_SERVICE: Final = _SERVICE_PAGES | {
     PageKind.EXPLAIN,
     PageKind.LOGS,
     PageKind.HISTORY,
     PageKind.DIFF,
 }
 _OBJECT_PAGES: Final = _SERVICE_PAGES | {PageKind.PROJECTS, PageKind.NODES, PageKind.EVENTS}
-_EXPLAIN_FROM: Final = _SERVICE_CONTEXT_PAGES - {PageKind.EXPLAIN}
-_HISTORY_FROM: Final = _SERVICE_CONTEXT_PAGES - {PageKind.HISTORY, PageKind.DIFF}
-_SCALE_FROM: Final = _SERVICE_PAGES - {PageKind.JOBS}
-_LOGS_FROM: Final = _SERVICE_CONTEXT_PAGES - {PageKind.LOGS} | {PageKind.PROJECTS}
+_PAGES_WITH_EXPLAIN: Final = _PAGES_ABOUT_A_SERVICE - {PageKind.EXPLAIN}
+_PAGES_WITH_HISTORY: Final = _PAGES_ABOUT_A_SERVICE - {PageKind.HISTORY, PageKind.DIFF}
+_PAGES_WITH_SCALE: Final = _SERVICE_PAGES - {PageKind.JOBS}
+_PAGES_WITH_LOGS: Final = _PAGES_ABOUT_A_SERVICE - {PageKind.LOGS} | {PageKind.PROJECTS}
 _NODE_PAGES: Final = frozenset({PageKind.NODES})
 _LOG_PAGES: Final = frozenset({PageKind.LOGS})
 _STORAGE_PAGES: Final = frozenset({PageKind.IMAGES, PageKind.VOLUMES})
 _VOLUME_PAGES: Final = frozenset({PageKind.VOLUMES})
 _MARKABLE_PAGES: Final = _OBJECT_PAGES - {PageKind.EVENTS} | _STORAGE_PAGES
-_REMOVE_FROM: Final = frozenset({PageKind.PROJECTS, PageKind.SERVICES}) | _STORAGE_PAGES
-_OPEN_FROM: Final = _OBJECT_PAGES | {
+_PAGES_WITH_REMOVE: Final = frozenset({PageKind.PROJECTS, PageKind.SERVICES}) | _STORAGE_PAGES
+_PAGES_WITH_OPEN: Final = _OBJECT_PAGES | {
     PageKind.HISTORY,
     PageKind.VALUES,
     PageKind.IMAGES,
@@ -64,7 +64,7 @@ PAGE_ALIASES: Final = {
     **dict.fromkeys(("pulses", "top"), "use"),
 }
 """The pages' names in other tools, such as kubectl and k9s."""
-_KEY_NAMES: Final = {
+_KEY_DISPLAY_NAMES: Final = {
     "enter": "Enter",
     "escape": "Esc",
     "up": "↑",
@@ -129,7 +129,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "enter right",
             "open what is selected",
             navigation.open_selected,
-            _OPEN_FROM,
+            _PAGES_WITH_OPEN,
             "open",
         ),
         Command("back", "escape left", "clear marks and filter, then go back", navigation.back),
@@ -149,7 +149,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "l",
             "read the logs of the selected items",
             navigation.open_page_handler(PageKind.LOGS),
-            _LOGS_FROM,
+            _PAGES_WITH_LOGS,
             "logs",
         ),
         Command(
@@ -157,7 +157,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "s",
             "open a shell in the container",
             navigation.shell,
-            _SERVICE_CONTEXT_PAGES,
+            _PAGES_ABOUT_A_SERVICE,
             "shell",
         ),
         Command(
@@ -165,7 +165,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "e",
             "explain why a service does not run as it should",
             navigation.open_page_handler(PageKind.EXPLAIN),
-            _EXPLAIN_FROM,
+            _PAGES_WITH_EXPLAIN,
             "explain",
         ),
         Command(
@@ -173,14 +173,14 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "u",
             "show graphs of the last hour",
             navigation.open_page_handler(PageKind.GRAPHS),
-            _SERVICE_CONTEXT_PAGES | {PageKind.PROJECTS, PageKind.NODES},
+            _PAGES_ABOUT_A_SERVICE | {PageKind.PROJECTS, PageKind.NODES},
         ),
         Command(
             "history",
             "h",
             "list the revisions of a service",
             navigation.open_page_handler(PageKind.HISTORY),
-            _HISTORY_FROM,
+            _PAGES_WITH_HISTORY,
             "history",
         ),
         Command(
@@ -232,7 +232,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "S",
             "change the number of replicas",
             change.scale,
-            _SCALE_FROM,
+            _PAGES_WITH_SCALE,
             "scale",
             asks="replicas",
             begins=change.current_replicas,
@@ -253,8 +253,10 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             frozenset({PageKind.HISTORY, PageKind.DIFF}),
             "revert to the selected revision",
         ),
-        Command("stop", "T", "stop the containers, and keep the service", change.stop, _SCALE_FROM),
-        Command("start", "U", "start again what was stopped", change.start, _SCALE_FROM),
+        Command(
+            "stop", "T", "stop the containers, and keep the service", change.stop, _PAGES_WITH_SCALE
+        ),
+        Command("start", "U", "start again what was stopped", change.start, _PAGES_WITH_SCALE),
         Command(
             "run-now", "T", "run a job now", change.run_now, frozenset({PageKind.JOBS}), "run now"
         ),
@@ -263,7 +265,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
             "X delete ctrl+d",
             "remove a project, services, images or volumes",
             change.remove,
-            _REMOVE_FROM,
+            _PAGES_WITH_REMOVE,
             "remove",
         ),
         Command(
@@ -455,7 +457,7 @@ COMMANDS: Final = tuple(command for group in COMMAND_GROUPS.values() for command
 
 def key_name(key: str) -> str:
     """Return a key's display name."""
-    return key if len(key) == 1 else _KEY_NAMES.get(key, key.title())
+    return key if len(key) == 1 else _KEY_DISPLAY_NAMES.get(key, key.title())
 
 
 def help_texts() -> list[TextLine]:

@@ -109,11 +109,11 @@ def detail_lines(
         for part in wrap_words(text, width)
     ]
     if entry.use is not None:
-        lines[1:1] = _usage_graphs(entry, history, width)
+        lines[1:1] = _usage_sparkline_lines(entry, history, width)
     return lines
 
 
-def _usage_graphs(entry: Entry, history: UsageSamples, width: int) -> list[Line]:
+def _usage_sparkline_lines(entry: Entry, history: UsageSamples, width: int) -> list[Line]:
     """Return the entry's recent usage graphs: CPU, and below it memory."""
     assert entry.use is not None
     info = getattr(entry.value, "info", None)  # for a node, a full bar is its capacity
@@ -137,10 +137,10 @@ def _usage_graphs(entry: Entry, history: UsageSamples, width: int) -> list[Line]
     return lines
 
 
-_TonedLines = list[tuple[str, Tone]]
+_StyledLines = list[tuple[str, Tone]]
 
 
-def _describe_task(task: Task, now_s: float) -> _TonedLines:
+def _describe_task(task: Task, now_s: float) -> _StyledLines:
     observed = task.observed
     head = task_state(task)
     if observed is not None and not task.is_crash_looping:
@@ -167,7 +167,7 @@ def _describe_task(task: Task, now_s: float) -> _TonedLines:
     ]
 
 
-def _describe_service(service: Service, now_s: float) -> _TonedLines:
+def _describe_service(service: Service, now_s: float) -> _StyledLines:
     record, rollout = service.record, service.rollout
     state, tone = service_state(service)
     by = f" by {record.by}" if record.by else ""
@@ -182,7 +182,7 @@ def _describe_service(service: Service, now_s: float) -> _TonedLines:
     return texts
 
 
-def _describe_project(project: Project, objects: ClusterObjects) -> _TonedLines:
+def _describe_project(project: Project, objects: ClusterObjects) -> _StyledLines:
     state, tone = slots_state(project.slots)
     texts = [(f"{state}; {pluralize(project.services, 'service')}", tone)]
     for service in objects.services.values():
@@ -196,7 +196,7 @@ def _describe_project(project: Project, objects: ClusterObjects) -> _TonedLines:
     return texts
 
 
-def _describe_node(node: Node, now_s: float) -> _TonedLines:
+def _describe_node(node: Node, now_s: float) -> _StyledLines:
     record, info = node.record, node.info
     since = format_age(node.condition_since_unix_s, now_s)
     head = enum_name(node.condition) + (f" for {since}" if since else "")
@@ -215,7 +215,7 @@ def _describe_node(node: Node, now_s: float) -> _TonedLines:
     return texts
 
 
-def _describe_event(event: Event) -> _TonedLines:
+def _describe_event(event: Event) -> _StyledLines:
     by = f", by {event.by}" if event.by else ""
     fields = ", ".join(f"{key} {value}" for key, value in event.fields)
     return [
@@ -225,7 +225,7 @@ def _describe_event(event: Event) -> _TonedLines:
     ]
 
 
-def _describe_image(placed: PlacedImage, now_s: float) -> _TonedLines:
+def _describe_image(placed: PlacedImage, now_s: float) -> _StyledLines:
     image = placed.image
     users = [
         *placed.services,
@@ -241,13 +241,13 @@ def _describe_image(placed: PlacedImage, now_s: float) -> _TonedLines:
     ]
 
 
-def _describe_volume(placed: PlacedVolume, now_s: float) -> _TonedLines:
+def _describe_volume(placed: PlacedVolume, now_s: float) -> _StyledLines:
     volume = placed.volume
     users = ", ".join(volume.users)
-    made = format_age(volume.created_unix_s, now_s)
+    age = format_age(volume.created_unix_s, now_s)
     return [
         (f"used by {users}" if users else "no container uses it", Tone.PLAIN),
-        (f"on {placed.node}" + (f", made {made} ago" if made else ""), Tone.PLAIN),
+        (f"on {placed.node}" + (f", made {age} ago" if age else ""), Tone.PLAIN),
         (f"Docker's name {volume.name}, driver {volume.driver}", Tone.DIM),
     ]
 
@@ -259,30 +259,32 @@ def copyable_values(entry: Entry) -> list[tuple[str, str]]:
     from dray.cli.views.tasks import TasksView
     from dray.views import StorageAnswer
 
-    plain: dict[Any, Any]
+    fields: dict[Any, Any]
     match entry.value:
         case Task() as task:
-            plain = _first_row(TasksView([task], 0.0).plain())
+            fields = _first_row(TasksView([task], 0.0).plain())
             if task.observed is not None:
-                plain["container"] = task.observed.container_id
-                plain["image_digest"] = task.observed.image_digest
+                fields["container"] = task.observed.container_id
+                fields["image_digest"] = task.observed.image_digest
         case Node() as node:
-            plain = _first_row(NodesView([node]).plain())
+            fields = _first_row(NodesView([node]).plain())
         case Service() as service:
-            plain = _service_to_json(service)
+            fields = _service_to_json(service)
         case Job() as job:
-            plain = dict(job_to_json(job))
+            fields = dict(job_to_json(job))
         case Project() as project:
-            plain = _first_row(ProjectsView([project], 0.0).plain())
+            fields = _first_row(ProjectsView([project], 0.0).plain())
         case PlacedImage() as placed:
             storage = {placed.nodes[0]: StorageAnswer((placed.image,))}
-            plain = _first_row(ImagesView(storage, 0.0).plain()) | {"node": ", ".join(placed.nodes)}
+            fields = _first_row(ImagesView(storage, 0.0).plain()) | {
+                "node": ", ".join(placed.nodes)
+            }
         case PlacedVolume() as volume:
-            plain = _first_row(VolumesView([volume], 0.0).plain())
+            fields = _first_row(VolumesView([volume], 0.0).plain())
         case event:
-            plain = {"subject": event.subject, "message": event.message}
-            plain["time"] = format_timestamp(event.unix_s)
-    return [(name, text) for name, text in _flatten("", plain) if text]
+            fields = {"subject": event.subject, "message": event.message}
+            fields["time"] = format_timestamp(event.unix_s)
+    return [(name, text) for name, text in _flatten_fields("", fields) if text]
 
 
 def _service_to_json(service: Service) -> dict[Any, Any]:
@@ -304,9 +306,11 @@ def _first_row(rows: Any) -> dict[Any, Any]:
     return dict(rows[0])
 
 
-def _flatten(prefix: str, value: Any) -> Sequence[tuple[str, str]]:
+def _flatten_fields(prefix: str, value: Any) -> Sequence[tuple[str, str]]:
     """Flatten nested values into (path, value) pairs."""
     if not isinstance(value, dict | list):
         return [(prefix, "" if value is None else str(value))]
     pairs = list(value.items() if isinstance(value, dict) else enumerate(value, start=1))
-    return [leaf for key, item in pairs for leaf in _flatten(f"{prefix} {key}".strip(), item)]
+    return [
+        leaf for key, item in pairs for leaf in _flatten_fields(f"{prefix} {key}".strip(), item)
+    ]

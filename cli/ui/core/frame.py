@@ -36,7 +36,7 @@ WIDE_TABS_WIDTH_MIN: Final = 108  # from this width, the tab bar is spaced out
 LAST_COLUMN_WIDTH_MIN: Final = 24  # the least useful width of the last column
 NODES_HEIGHT_DIVISOR: Final = 3  # nodes get 1/N of the usage page's lines
 
-_NOUNS: Final = {
+_ROW_NOUN_BY_PAGE: Final = {
     PageKind.USE: "task",
     PageKind.HISTORY: "revision",
     PageKind.DIFF: "difference",
@@ -64,7 +64,7 @@ def render_frame(session: Session, width: int, height: int, now_s: float) -> lis
         height: The terminal's height, and the number of lines returned.
         now_s: The wall clock.
     """
-    footer = _footer(session, width, now_s)
+    footer = _footer_lines(session, width, now_s)
     header = [_tab_bar(session, width), _breadcrumbs(session, width)]
     body_height = max(1, height - len(header) - len(footer))
     if session.question is not None:
@@ -92,10 +92,14 @@ def _tab_bar(session: Session, width: int) -> Line:
             Span(kind.value, chosen, kind.value),
             Span(GAP if is_wide else " "),
         ]
-    return _justify(spans, [_nodes_state(session)], width) if is_wide else Line(tuple(spans))
+    return (
+        _align_left_and_right(spans, [_healthy_nodes_span(session)], width)
+        if is_wide
+        else Line(tuple(spans))
+    )
 
 
-def _nodes_state(session: Session) -> Span:
+def _healthy_nodes_span(session: Session) -> Span:
     """Return the count of healthy nodes."""
     nodes = session.cluster.shown.nodes.values()
     healthy = sum(node_tone(node) is Tone.GOOD for node in nodes)
@@ -107,47 +111,47 @@ def _nodes_state(session: Session) -> Span:
 
 def _breadcrumbs(session: Session, width: int) -> Line:
     """Return the breadcrumb line, with the page's filter and counts on the right."""
-    right = _counts(session)
+    right = _filter_and_count_spans(session)
     if width < WIDE_TABS_WIDTH_MIN:
-        right += [Span(GAP), _nodes_state(session)]
+        right += [Span(GAP), _healthy_nodes_span(session)]
     available = width - 2 - sum(display_width(span.text) for span in right)
     last = len(session.pages) - 1
-    spans = [Span(_crumb(session.page.place), Tone.STRONG)]
+    spans = [Span(_breadcrumb_text(session.page.place), Tone.STRONG)]
     for at in range(last - 1, -1, -1):  # the current page has priority over its ancestors
-        crumb = _crumb(session.pages[at].place)
-        room_left = available - sum(display_width(span.text) for span in spans) - len(" / … / ")
-        if display_width(crumb) > room_left:
+        crumb = _breadcrumb_text(session.pages[at].place)
+        free_width = available - sum(display_width(span.text) for span in spans) - len(" / … / ")
+        if display_width(crumb) > free_width:
             spans[:0] = [Span("…", Tone.DIM, f"back {last - at}"), Span(" / ", Tone.DIM)]
             break
         spans[:0] = [Span(crumb, Tone.DIM, f"back {last - at}"), Span(" / ", Tone.DIM)]
-    return _justify([Span(" "), *spans], right, width)
+    return _align_left_and_right([Span(" "), *spans], right, width)
 
 
-def _crumb(place: PageLocation) -> str:
-    match place.kind:
-        case PageKind.SERVICES if place.project:
-            return place.project
-        case PageKind.TASKS if place.services:
-            return ", ".join(place.services)
-        case PageKind.TASKS if place.node:
-            return place.node
+def _breadcrumb_text(location: PageLocation) -> str:
+    match location.kind:
+        case PageKind.SERVICES if location.project:
+            return location.project
+        case PageKind.TASKS if location.services:
+            return ", ".join(location.services)
+        case PageKind.TASKS if location.node:
+            return location.node
         case PageKind.VALUES:
-            return f"values of {place.key}"
+            return f"values of {location.key}"
         case PageKind.DIFF:
-            return f"changes of revision {place.revision}"
-        case kind if place.subject and kind in _PAGES_WITH_SUBJECT:
-            return f"{kind.value} of {place.subject}"
+            return f"changes of revision {location.revision}"
+        case kind if location.subject and kind in _PAGES_WITH_SUBJECT:
+            return f"{kind.value} of {location.subject}"
         case _:
-            return str(place.kind.value)
+            return str(location.kind.value)
 
 
-def _counts(session: Session) -> list[Span]:
+def _filter_and_count_spans(session: Session) -> list[Span]:
     page = session.page
     spans = []
     if page.wanted:
         spans.append(Span(f"filter: {page.wanted}", Tone.CHOSEN, "filter"))
     if isinstance(page, ListPage):
-        noun = _NOUNS.get(page.place.kind, page.place.kind.value.removesuffix("s"))
+        noun = _ROW_NOUN_BY_PAGE.get(page.place.kind, page.place.kind.value.removesuffix("s"))
         if page.marked:
             spans.append(Span(f"{len(page.marked)} marked", Tone.CHOSEN))
         shown = f"{len(page.entries)} of " if page.wanted else ""
@@ -161,7 +165,7 @@ def _counts(session: Session) -> list[Span]:
     return [part for span in spans for part in (Span(GAP), span)][1:]
 
 
-def _justify(left: Sequence[Span], right: Sequence[Span], width: int) -> Line:
+def _align_left_and_right(left: Sequence[Span], right: Sequence[Span], width: int) -> Line:
     """Return a line with something at each end; the left one is cut first."""
     right_width = sum(display_width(span.text) for span in right) + 1
     available = width - right_width
@@ -178,11 +182,11 @@ def _justify(left: Sequence[Span], right: Sequence[Span], width: int) -> Line:
 # --- footer ---
 
 
-def _footer(session: Session, width: int, now_s: float) -> list[Line]:
+def _footer_lines(session: Session, width: int, now_s: float) -> list[Line]:
     """Return the footer: notices, then the key hints or the prompt."""
     lines = []
-    if trouble := session.cluster.staleness_warning(now_s):
-        lines.append(single_span_line(f" {trouble}", width, Tone.PASSING))
+    if warning := session.cluster.staleness_warning(now_s):
+        lines.append(single_span_line(f" {warning}", width, Tone.PASSING))
     if session.page.remark:
         lines.append(single_span_line(f" {session.page.remark}", width, Tone.PASSING))
     if session.note:
@@ -193,12 +197,12 @@ def _footer(session: Session, width: int, now_s: float) -> list[Line]:
         )
     if session.question is not None:
         keys = (("y", "yes"), ("n", "no"))
-        spans = [part for key, text in keys for part in _hint(key, text, key)]
+        spans = [part for key, text in keys for part in _key_hint_spans(key, text, key)]
         lines.append(Line((Span(" "), *spans)))
     elif session.prompt is not None:
         lines.append(_prompt_line(session.prompt, session.page.place.kind, width))
     else:
-        lines.append(_hints(session.page.place.kind, width))
+        lines.append(_key_hints_line(session.page.place.kind, width))
     return lines
 
 
@@ -217,18 +221,18 @@ def _prompt_line(prompt: Prompt, kind: PageKind, width: int) -> Line:
     return Line(tuple(spans))
 
 
-def _hint(key: str, text: str, command: str) -> tuple[Span, ...]:
+def _key_hint_spans(key: str, text: str, command: str) -> tuple[Span, ...]:
     return Span(key, Tone.KEY, command), Span(f" {text}", Tone.DIM, command), Span(GAP)
 
 
-def _hints(kind: PageKind, width: int) -> Line:
+def _key_hints_line(kind: PageKind, width: int) -> Line:
     """Return as many of a page's key hints as fit, always ending with the help key."""
-    last = _hint("?", "help", "help")
+    last = _key_hint_spans("?", "help", "help")
     available = width - 1 - sum(len(span.text) for span in last)
     spans: list[Span] = [Span(" ")]
     for command in COMMANDS:
         if command.hint and is_available_on(command, kind):
-            hint = _hint(_first_key(command), command.hint, command.name)
+            hint = _key_hint_spans(_primary_key_name(command), command.hint, command.name)
             available -= sum(len(span.text) for span in hint)
             if available < 0:
                 break
@@ -236,14 +240,14 @@ def _hints(kind: PageKind, width: int) -> Line:
     return Line((*spans, *last))
 
 
-def _first_key(command: Command) -> str:
+def _primary_key_name(command: Command) -> str:
     return key_name(command.keys.split()[0])
 
 
 def _confirmation_lines(session: Session, width: int) -> list[Line]:
     question = session.question
     assert question is not None
-    lines = [_rule(question.title, width, Tone.STRONG)]
+    lines = [_horizontal_rule(question.title, width, Tone.STRONG)]
     lines += [
         single_span_line(f" {part}", width)
         for text in question.lines
@@ -252,9 +256,13 @@ def _confirmation_lines(session: Session, width: int) -> list[Line]:
     return lines
 
 
-def _rule(title: str, width: int, tone: Tone = Tone.DIM, command: str = "") -> Line:
+def _horizontal_rule(title: str, width: int, tone: Tone = Tone.DIM, command: str = "") -> Line:
     """Return a horizontal rule with a heading, and optionally a key hint at its end."""
-    key = _hint(_first_key(find_commands(command)[0]), command, command)[:2] if command else ()
+    key = (
+        _key_hint_spans(_primary_key_name(find_commands(command)[0]), command, command)[:2]
+        if command
+        else ()
+    )
     end = (Span(" "), *key, Span(" ─", Tone.DIM)) if key else ()
     width -= sum(len(span.text) for span in end)
     title = truncate(title, width - 6)
@@ -272,14 +280,14 @@ def _page_with_details(session: Session, width: int, height: int, now_s: float) 
         return _page_lines(session, width, height, now_s)
     if width >= SIDE_PANE_WIDTH_MIN:
         beside = min(DETAILS_WIDTH_MAX, width * 2 // 5)
-        lines = _details(session, selected, beside - 1, height, now_s)
+        lines = _details_pane_lines(session, selected, beside - 1, height, now_s)
         shown = _page_lines(session, width - beside - 2, height, now_s)
         bar = Span(" │ ", Tone.DIM)
         return [
             line._replace(spans=(*line.spans, bar, *other.spans))
             for line, other in zip(shown, lines, strict=True)
         ]
-    below = _details(session, selected, width - 2, max(5, height * 2 // 5), now_s)
+    below = _details_pane_lines(session, selected, width - 2, max(5, height * 2 // 5), now_s)
     while len(below) > 3 and not below[-1].spans:
         below.pop()
     title = title_of(selected, page.place.kind)
@@ -287,10 +295,10 @@ def _page_with_details(session: Session, width: int, height: int, now_s: float) 
     indent = Span(" ")
     inside = [line._replace(spans=(indent, *line.spans)) for line in below[1:]]
     more = "graphs" if selected.use is not None else ""
-    return [*shown, _rule(title, width, Tone.STRONG, more), *inside]
+    return [*shown, _horizontal_rule(title, width, Tone.STRONG, more), *inside]
 
 
-def _details(
+def _details_pane_lines(
     session: Session, selected: Entry, width: int, height: int, now_s: float
 ) -> list[Line]:
     """Return `height` lines about the selected entry, its title first."""
@@ -360,7 +368,7 @@ def _text_page_lines(page: TextPage, width: int, height: int) -> list[Line]:
             head += f"{fit(text.head, page.head_width)} " if page.head_width else ""
         spans = (
             Span(" "),
-            Span(fit(head, columns), _source_tone(text)),
+            Span(fit(head, columns), _log_source_tone(text)),
             *_highlight_matches(part, page, text.tone),
         )
         lines.append(Line(spans))
@@ -368,7 +376,7 @@ def _text_page_lines(page: TextPage, width: int, height: int) -> list[Line]:
     return lines
 
 
-def _source_tone(text: TextLine) -> Tone:
+def _log_source_tone(text: TextLine) -> Tone:
     """Return the colour of a log line's source; stable per slot, different for neighbours."""
     return _LOG_SOURCE_TONES[sum(text.head.encode()) % len(_LOG_SOURCE_TONES)]
 
@@ -420,14 +428,18 @@ def _usage_overview(session: Session, width: int, height: int) -> list[Line]:
                     bytes_text(usage.memory_bytes),
                 ),
             ):
-                spans += [Span(f"{label} ", Tone.DIM), *_bar(used, capacity), Span(f" {text:<9}")]
+                spans += [
+                    Span(f"{label} ", Tone.DIM),
+                    *_usage_bar(used, capacity),
+                    Span(f" {text:<9}"),
+                ]
         else:
             spans.append(Span(node.condition.name.lower().replace("_", " "), node_tone(node)))
         lines.append(Line(tuple(spans)))
     return [*lines, Line()]
 
 
-def _bar(used: int, total: int, width: int = 12) -> tuple[Span, Span]:
+def _usage_bar(used: int, total: int, width: int = 12) -> tuple[Span, Span]:
     """Return a bar that shows which share of a total is used."""
     filled = min(width, round(used / total * width)) if total else 0
     return Span("█" * filled, Tone.GOOD), Span("░" * (width - filled), Tone.DIM)
@@ -440,7 +452,7 @@ def _list_page_lines(page: ListPage, width: int, height: int, now_s: float) -> l
         text = (
             "nothing contains these words; Esc shows all"
             if page.wanted
-            else _empty_message(page.place)
+            else _empty_list_message(page.place)
         )
         return [Line(), single_span_line(f"   {text}", width, Tone.DIM)]
     last = max(0, len(page.entries) - page.height)
@@ -448,7 +460,7 @@ def _list_page_lines(page: ListPage, width: int, height: int, now_s: float) -> l
     shown = page.entries[page.top : page.top + page.height]
     cells_of = [[column.text(entry, now_s) for column in page.columns] for entry in shown]
     columns = _fit_columns(page, cells_of, width - 2)
-    lines = [_headings(page, columns, width)]
+    lines = [_column_headings_line(page, columns, width)]
     for at, (entry, texts) in enumerate(zip(shown, cells_of, strict=True), start=page.top):
         is_marked = entry.key in page.marked
         spans = [Span("*", Tone.CHOSEN) if is_marked else Span(" ")]  # no underlined space
@@ -462,14 +474,14 @@ def _list_page_lines(page: ListPage, width: int, height: int, now_s: float) -> l
     return lines
 
 
-def _empty_message(place: PageLocation) -> str:
-    if place.kind is PageKind.PROJECTS:
+def _empty_list_message(location: PageLocation) -> str:
+    if location.kind is PageKind.PROJECTS:
         return "no project is running yet: `dray up` in the folder of a Compose file starts one"
-    noun = {PageKind.DIFF: "no differences", PageKind.USE: "no tasks"}.get(place.kind)
-    return noun or f"no {place.kind.value}"
+    noun = {PageKind.DIFF: "no differences", PageKind.USE: "no tasks"}.get(location.kind)
+    return noun or f"no {location.kind.value}"
 
 
-def _headings(page: ListPage, columns: Sequence[tuple[int, int]], width: int) -> Line:
+def _column_headings_line(page: ListPage, columns: Sequence[tuple[int, int]], width: int) -> Line:
     spans = [Span(" ")]
     for number, size in columns:
         column = page.columns[number]
@@ -502,22 +514,22 @@ def _fit_columns(
         widest = max(display_width(row[number]) for row in rows)
         title = len(_column_heading(page, number))
         sizes[number] = max(sizes.get(number, 0), widest, title)
-    left = list(range(len(page.columns)))
+    visible = list(range(len(page.columns)))
 
     def total() -> int:
-        last = left[-1]
+        last = visible[-1]
         least = min(sizes[last], max(LAST_COLUMN_WIDTH_MIN, len(page.columns[last].title)))
-        return sum(sizes[number] + len(GAP) for number in left[:-1]) + least
+        return sum(sizes[number] + len(GAP) for number in visible[:-1]) + least
 
     while total() > width:
-        spared = max(left, key=lambda number: page.columns[number].spare)
-        if not page.columns[spared].spare or len(left) == 1:
+        dropped = max(visible, key=lambda number: page.columns[number].spare)
+        if not page.columns[dropped].spare or len(visible) == 1:
             break
-        left.remove(spared)
+        visible.remove(dropped)
     widths, available = [], width
-    for number in left:
+    for number in visible:
         size = min(sizes[number], max(0, available))
-        if number == left[-1] and not page.columns[number].is_number:
+        if number == visible[-1] and not page.columns[number].is_number:
             size = max(0, available)
         if size:
             widths.append((number, size))

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 __all__ = ["GraphPage", "bar_rows", "graph_lines", "total_usage"]
 
 HISTORY_MINUTES: Final = 60
-_EIGHTHS: Final = " ▁▂▃▄▅▆▇█"
+_BAR_CHARACTERS: Final = " ▁▂▃▄▅▆▇█"
 
 
 class Metric(NamedTuple):
@@ -88,12 +88,12 @@ def _sum_series(series: Iterable[UsageSeries]) -> UsageSeries:
 
 def bar_rows(values: Sequence[int], height: int, top: int) -> list[str]:
     """Draw values as bars `height` lines tall, top line first; the value `top` fills a bar."""
-    full = height * (len(_EIGHTHS) - 1)
+    full = height * (len(_BAR_CHARACTERS) - 1)
     parts = [max(1, min(full, round(value / top * full))) if top else 1 for value in values]
     lines = []
     for line in range(height - 1, -1, -1):
-        below = line * (len(_EIGHTHS) - 1)
-        lines.append("".join(_EIGHTHS[max(0, min(8, part - below))] for part in parts))
+        below = line * (len(_BAR_CHARACTERS) - 1)
+        lines.append("".join(_BAR_CHARACTERS[max(0, min(8, part - below))] for part in parts))
     return lines
 
 

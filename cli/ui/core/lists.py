@@ -54,18 +54,18 @@ __all__ = [
 ]
 
 NAMES_MAX: Final = 3  # of nodes in one cell
-_DIGITS: Final = re.compile(r"(\d{1,99})")  # Python refuses numbers of thousands of digits
+_DIGITS_PATTERN: Final = re.compile(r"(\d{1,99})")  # Python refuses numbers of thousands of digits
 _STATES_WORST_FIRST: Final = (  # a group shows the first of these that occurs
     *(SlotState.FAILED, SlotState.UNHEALTHY, SlotState.PENDING, SlotState.UNKNOWN),
     *(SlotState.STARTING, SlotState.STOPPING, SlotState.RUNNING, SlotState.COMPLETED),
 )
-_TONES: Final = {
+_TONE_BY_SLOT_STATE: Final = {
     SlotState.RUNNING: Tone.GOOD,
     SlotState.COMPLETED: Tone.GOOD,
     SlotState.UNHEALTHY: Tone.BAD,
     SlotState.FAILED: Tone.BAD,
 }
-_ROLLOUTS: Final = {
+_LABEL_AND_TONE_BY_ROLLOUT_STATE: Final = {
     "RUNNING": ("updating", Tone.PASSING),
     "PAUSED": ("update paused", Tone.BAD),
     "ROLLING_BACK": ("rolling back", Tone.PASSING),
@@ -81,7 +81,7 @@ class Entry(NamedTuple):
     use: Usage | None = None
 
 
-def _plain_tone(_entry: Entry) -> Tone:
+def _default_tone(_entry: Entry) -> Tone:
     return Tone.PLAIN
 
 
@@ -103,12 +103,12 @@ class Column:
     order: Callable[[Entry], Any]
     is_number: bool = False
     spare: int = 0
-    tone: Callable[[Entry], Tone] = _plain_tone
+    tone: Callable[[Entry], Tone] = _default_tone
 
 
 def natural_sort_key(name: str) -> tuple[str | int, ...]:
     """Return a key for natural sorting: n2 before n10."""
-    parts = _DIGITS.split(name)
+    parts = _DIGITS_PATTERN.split(name)
     return tuple(int(part) if at % 2 else part for at, part in enumerate(parts))
 
 
@@ -141,7 +141,7 @@ def _name_column(title: str) -> Column:
 
 def state_tone(state: SlotState) -> Tone:
     """Return the colour for a slot's state."""
-    return _TONES.get(state, Tone.PASSING)
+    return _TONE_BY_SLOT_STATE.get(state, Tone.PASSING)
 
 
 def task_tone(task: Task) -> Tone:
@@ -170,7 +170,10 @@ def slots_state(slots: Sequence[SlotStateCount]) -> tuple[str, Tone]:
 def service_state(service: Service) -> tuple[str, Tone]:
     """Return how a service is, in a few words: its update first, then its worst task."""
     rollout = service.rollout
-    if rollout is not None and (status := _ROLLOUTS.get(rollout.state.name)) is not None:
+    if (
+        rollout is not None
+        and (status := _LABEL_AND_TONE_BY_ROLLOUT_STATE.get(rollout.state.name)) is not None
+    ):
         text, tone = status
         return f"{text} {rollout.updated}/{rollout.total}", tone
     if service.record.spec.mode.is_off and not service.slots:
@@ -185,7 +188,7 @@ def node_tone(node: Node) -> Tone:
     return Tone.PASSING if node.faults or node.record.availability.name != "ACTIVE" else Tone.GOOD
 
 
-def _node_state(node: Node) -> str:
+def _format_node_state(node: Node) -> str:
     availability = enum_name(node.record.availability)
     aside = () if availability == "active" else (availability,)
     return ", ".join(
@@ -198,25 +201,35 @@ def _running_count(slots: Iterable[SlotStateCount]) -> int:
     return sum(slot.count - slot.crash_looping for slot in slots if slot.state in healthy)
 
 
-def _restarts(slots: Iterable[SlotStateCount]) -> int:
+def _total_restarts(slots: Iterable[SlotStateCount]) -> int:
     return sum(count.restarts for count in slots)
 
 
 # --- columns ---
 
 
-def _cpu(entry: Entry, _now_s: float) -> str:
+def _format_cpu_cell(entry: Entry, _now_s: float) -> str:
     return "" if entry.use is None else f"{entry.use[0] / 10:.1f} %"
 
 
-def _memory(entry: Entry, _now_s: float) -> str:
+def _format_memory_cell(entry: Entry, _now_s: float) -> str:
     return "" if entry.use is None else bytes_text(entry.use[1])
 
 
 _USAGE_COLUMNS: Final = (
-    Column("CPU", _cpu, lambda entry: -entry.use[0] if entry.use else 0, is_number=True, spare=3),
     Column(
-        "MEMORY", _memory, lambda entry: -entry.use[1] if entry.use else 0, is_number=True, spare=4
+        "CPU",
+        _format_cpu_cell,
+        lambda entry: -entry.use[0] if entry.use else 0,
+        is_number=True,
+        spare=3,
+    ),
+    Column(
+        "MEMORY",
+        _format_memory_cell,
+        lambda entry: -entry.use[1] if entry.use else 0,
+        is_number=True,
+        spare=4,
     ),
 )
 
@@ -224,15 +237,15 @@ _USAGE_COLUMNS: Final = (
 def _node_usage_column(title: str, at: int, text: Callable[[int], str]) -> Column:
     """Return a column of what a node uses of what it has."""
 
-    def shown(each: Entry, _now_s: float) -> str:
-        info = each.value.info
-        if each.use is None or info is None:
+    def shown(entry: Entry, _now_s: float) -> str:
+        info = entry.value.info
+        if entry.use is None or info is None:
             return "unknown"
         capacity = (info.capacity.cpu_millis, info.capacity.memory_bytes)[at]
-        return f"{text(each.use[at])} of {text(capacity)}"
+        return f"{text(entry.use[at])} of {text(capacity)}"
 
-    def order(each: Entry) -> int:
-        return -each.use[at] if each.use else 0
+    def order(entry: Entry) -> int:
+        return -entry.use[at] if entry.use else 0
 
     return Column(title, shown, order, is_number=True, spare=3 + at)
 
@@ -291,7 +304,10 @@ _SERVICE_COLUMNS: Final = (
     ),
     *_USAGE_COLUMNS,
     _count_column(
-        "RESTARTS", lambda item: str(_restarts(item.slots)), lambda item: _restarts(item.slots), 8
+        "RESTARTS",
+        lambda item: str(_total_restarts(item.slots)),
+        lambda item: _total_restarts(item.slots),
+        8,
     ),
     _count_column(
         "REV", lambda item: str(item.record.revision), lambda item: item.record.revision, 6
@@ -326,8 +342,8 @@ _NODE_COLUMNS: Final = (
     _name_column("NODE"),
     Column(
         "CONDITION",
-        lambda entry, _: _node_state(entry.value),
-        lambda entry: _node_state(entry.value),
+        lambda entry, _: _format_node_state(entry.value),
+        lambda entry: _format_node_state(entry.value),
         tone=lambda entry: node_tone(entry.value),
     ),
     _count_column("TASKS", lambda node: str(node.tasks), lambda node: node.tasks),
@@ -342,16 +358,16 @@ _NODE_COLUMNS: Final = (
 def _job_column(at: int, title: str) -> Column:
     """Return a column of what `dray jobs` lists."""
 
-    def text(each: Entry, now_s: float) -> str:
-        return JobsView((each.value,), now_s).table().rows[0][at]
+    def text(entry: Entry, now_s: float) -> str:
+        return JobsView((entry.value,), now_s).table().rows[0][at]
 
-    def order(each: Entry) -> Any:
-        job = each.value
+    def order(entry: Entry) -> Any:
+        job = entry.value
         if title == "NEXT":
             return job.next_unix_s or math.inf
         if title == "STARTED":
             return -max((run.started_unix_s for run in job.runs), default=0.0)
-        return natural_sort_key(text(each, 0.0))
+        return natural_sort_key(text(entry, 0.0))
 
     return Column(title, text, order, spare={"NOTE": 1, "TOOK": 2, "RUN": 3}.get(title, 0))
 
@@ -359,7 +375,7 @@ def _job_column(at: int, title: str) -> Column:
 _JOB_COLUMNS: Final = tuple(
     _job_column(at, title) for at, title in enumerate(JobsView((), 0.0).table().columns)
 )
-_LEVEL_TONES: Final = {"WARNING": Tone.PASSING, "ERROR": Tone.BAD}
+_TONE_BY_EVENT_LEVEL: Final = {"WARNING": Tone.PASSING, "ERROR": Tone.BAD}
 _EVENT_COLUMNS: Final = (
     _age_column("AGE", lambda event: event.unix_s),
     Column(
@@ -367,14 +383,14 @@ _EVENT_COLUMNS: Final = (
         lambda entry, _: enum_name(entry.value.level),
         lambda entry: -entry.value.level.value,
         spare=1,
-        tone=lambda entry: _LEVEL_TONES.get(entry.value.level.name, Tone.PLAIN),
+        tone=lambda entry: _TONE_BY_EVENT_LEVEL.get(entry.value.level.name, Tone.PLAIN),
     ),
     _text_column("SUBJECT", lambda event: event.subject),
     Column(
         "WHAT",
         lambda entry, _: entry.value.message,
         lambda entry: entry.value.message,
-        tone=lambda entry: _LEVEL_TONES.get(entry.value.level.name, Tone.PLAIN),
+        tone=lambda entry: _TONE_BY_EVENT_LEVEL.get(entry.value.level.name, Tone.PLAIN),
     ),
 )
 _IMAGE_COLUMNS: Final = (
@@ -387,7 +403,7 @@ _IMAGE_COLUMNS: Final = (
     ),
     _age_column("BUILT", lambda item: item.image.created_unix_s, spare=3),
     _text_column("NODES", lambda item: _names_or_count(item.nodes), spare=2),
-    _text_column("USED BY", lambda item: _users(item)),
+    _text_column("USED BY", lambda item: _format_image_users(item)),
 )
 _VOLUME_COLUMNS: Final = (
     _name_column("VOLUME"),
@@ -425,7 +441,7 @@ def _names_or_count(names: Sequence[str]) -> str:
     return ", ".join(names) if len(names) <= NAMES_MAX else str(len(names))
 
 
-def _users(image: PlacedImage) -> str:
+def _format_image_users(image: PlacedImage) -> str:
     """Return an image's users: its services, or else the number of its containers."""
     if image.services or not image.containers:
         return ", ".join(image.services)

@@ -41,7 +41,7 @@ class Page:
         height: The rows available to it.
         top: The first visible row.
         is_loading: Its content has not arrived yet.
-        editions: Incremented to make the app reload its content.
+        reload_count: Incremented to make the app reload its content.
         problem: Why its content could not be loaded; empty if nothing is wrong.
         remark: A notice about its content, such as missing nodes; may be empty.
     """
@@ -94,7 +94,7 @@ class ListPage(Page):
         self.sorted_by = 3 if place.kind is PageKind.USE else 0
         self.is_reversed = False
         self.sizes: dict[int, int] = {}
-        self._unfiltered: list[Entry] = []
+        self._unfiltered_entries: list[Entry] = []
 
     @property
     def selected(self) -> Entry | None:
@@ -104,7 +104,7 @@ class ListPage(Page):
     @property
     def chosen(self) -> list[Entry]:
         """The targets of a command: the marked entries, or else the selected one."""
-        marked = [entry for entry in self._unfiltered if entry.key in self.marked]
+        marked = [entry for entry in self._unfiltered_entries if entry.key in self.marked]
         return marked or ([self.selected] if self.selected else [])
 
     def learn(self, objects: ClusterObjects, use: dict[str, Usage]) -> None:
@@ -113,8 +113,8 @@ class ListPage(Page):
             self.show(page_entries(self.place, objects, use))
 
     def show(self, entries: list[Entry]) -> None:
-        """List these; the same entry stays selected wherever it is now."""
-        self._unfiltered, self.total = entries, len(entries)
+        """Replace the entries; the selected one stays selected."""
+        self._unfiltered_entries, self.total = entries, len(entries)
         self.is_loading = False
         if self.marked:
             self.marked &= {entry.key for entry in entries}
@@ -128,7 +128,7 @@ class ListPage(Page):
     def arrange(self) -> None:
         """Filter and sort again."""
         selected = self.selected
-        entries = self._unfiltered
+        entries = self._unfiltered_entries
         if self.wanted:
             texts = [column.text for column in self.columns if not column.is_number]
             entries = [
@@ -166,7 +166,7 @@ class ListPage(Page):
         self.at = max(0, min(self.at + rows, len(self.entries) - 1))
 
     def sort(self, column: int) -> None:
-        """Sort by a column; a second time the other way round."""
+        """Sort by a column; sorting by it again reverses the order."""
         self.is_reversed = column == self.sorted_by and not self.is_reversed
         self.sorted_by = column
         self.arrange()
@@ -197,7 +197,7 @@ class TextPage(Page):
 
     Attributes:
         texts: The lines; either all have a prefix or none has.
-        is_folded: Whether long lines are wrapped instead of truncated.
+        is_wrapped: Whether long lines are wrapped instead of truncated.
         has_times: Whether timestamps are shown.
         searched: The search text.
         is_following: Whether the view stays at the end.
@@ -214,26 +214,26 @@ class TextPage(Page):
         self.is_following = place.kind is PageKind.LOGS
         self.since = ""
         self.head_width = 0
-        self._found = -1  # the row that was found last
-        self._width = 0
-        self._bytes = 0  # of all lines
-        self._rows: list[tuple[int, str]] = []  # line and part of it, as they are laid out
+        self._last_match_row = -1  # the row that was found last
+        self._layout_width = 0
+        self._total_bytes = 0  # of all lines
+        self._wrapped_rows: list[tuple[int, str]] = []  # line and part of it, as they are laid out
 
     def add(self, texts: Iterable[TextLine]) -> None:
         """Add lines at the end."""
         self.is_loading = False
         first = len(self.texts)
         self.texts += [text._replace(body=sanitize(text.body)) for text in texts]
-        self._bytes += sum(getsizeof(text.body) for text in self.texts[first:])
+        self._total_bytes += sum(getsizeof(text.body) for text in self.texts[first:])
         widest = max((len(text.head) for text in self.texts[first:]), default=0)
         if excess := self._count_excess_lines():
-            rows = bisect_left(self._rows, (excess, ""))
+            rows = bisect_left(self._wrapped_rows, (excess, ""))
             del self.texts[:excess]
             self.top = max(0, self.top - rows)
-            self.lay_out(self._width)
+            self.lay_out(self._layout_width)
         elif widest > self.head_width:
             self.head_width = widest
-            self.lay_out(self._width)
+            self.lay_out(self._layout_width)
         else:
             self._lay_out_from(first)
 
@@ -242,21 +242,21 @@ class TextPage(Page):
         excess = 0
         if len(self.texts) > LINES_MAX:
             excess = len(self.texts) - int(LINES_MAX * _TRIM_TO_FRACTION)
-            self._bytes -= sum(getsizeof(text.body) for text in self.texts[:excess])
-        if self._bytes > BYTES_MAX:
-            while self._bytes > BYTES_MAX * _TRIM_TO_FRACTION:
-                self._bytes -= getsizeof(self.texts[excess].body)
+            self._total_bytes -= sum(getsizeof(text.body) for text in self.texts[:excess])
+        if self._total_bytes > BYTES_MAX:
+            while self._total_bytes > BYTES_MAX * _TRIM_TO_FRACTION:
+                self._total_bytes -= getsizeof(self.texts[excess].body)
                 excess += 1
         return excess
 
     def clear(self) -> None:
         """Forget all lines."""
-        self.texts, self._rows, self.top, self._bytes = [], [], 0, 0
+        self.texts, self._wrapped_rows, self.top, self._total_bytes = [], [], 0, 0
 
     def whole(self) -> str:
         """Return all lines that pass the filter, to copy or to save."""
         lines = []
-        for number in dict.fromkeys(number for number, _ in self._rows):
+        for number in dict.fromkeys(number for number, _ in self._wrapped_rows):
             text = self.texts[number]
             parts = (text.time if self.has_times else "", text.head, text.body)
             lines.append(" ".join(filter(None, parts)))
@@ -264,23 +264,23 @@ class TextPage(Page):
 
     def rows(self, width: int) -> list[tuple[int, str]]:
         """Return the number of a line and the part of it that is shown, for every row."""
-        if width != self._width:
+        if width != self._layout_width:
             self.lay_out(width)
-        last = max(0, len(self._rows) - self.height)
+        last = max(0, len(self._wrapped_rows) - self.height)
         self.top = last if self.is_following else max(0, min(self.top, last))
-        return self._rows
+        return self._wrapped_rows
 
     def lay_out(self, width: int) -> None:
         """Lay out all lines for a width."""
-        self._width, self._rows = width, []
+        self._layout_width, self._wrapped_rows = width, []
         self._lay_out_from(0)
 
     def _lay_out_from(self, first: int) -> None:
         for number, text in enumerate(self.texts[first:], start=first):
             if not self.wanted or matches(f"{text.head} {text.body}", self.wanted):
-                width = self._width - self.head_columns(text)
+                width = self._layout_width - self.head_columns(text)
                 parts = wrap_columns(text.body, width) if self.is_wrapped else [text.body]
-                self._rows += [(number, part) for part in parts]
+                self._wrapped_rows += [(number, part) for part in parts]
 
     def head_columns(self, text: TextLine) -> int:
         """Return how many columns stand before a line."""
@@ -290,22 +290,22 @@ class TextPage(Page):
     def narrow(self, wanted: str) -> None:
         """Show only lines that have these words."""
         self.wanted = wanted
-        self.lay_out(self._width)
+        self.lay_out(self._layout_width)
 
     def move(self, rows: int) -> None:
         """Scroll by `rows`; reaching the end of a log resumes following it."""
-        last = max(0, len(self._rows) - self.height)
+        last = max(0, len(self._wrapped_rows) - self.height)
         self.top = max(0, min(self.top + rows, last))
         self.is_following = self.place.kind is PageKind.LOGS and self.top == last
 
     def find(self, step: int) -> bool:
-        """Go to the next row that has what is looked for, or with -1 to the one before."""
+        """Scroll to the next row that has the search text, or with -1 to the previous one."""
         wanted = self.searched.lower()
-        count = len(self._rows)
+        count = len(self._wrapped_rows)
         for passed in range(1, count + 1):
-            row = (self._found + step * passed) % count
-            if wanted in self._rows[row][1].lower():
-                self._found = self.top = row
+            row = (self._last_match_row + step * passed) % count
+            if wanted in self._wrapped_rows[row][1].lower():
+                self._last_match_row = self.top = row
                 self.is_following = False
                 return True
         return False

@@ -98,7 +98,7 @@ class Session(SessionState):
         return None
 
     def _handle_prompt_key(self, prompt: Prompt, key: str) -> Effect | None:
-        """Take a key of a line that is typed."""
+        """Handle a key while a prompt is open."""
         text = prompt.text
         match key:
             case "enter":

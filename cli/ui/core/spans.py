@@ -24,7 +24,7 @@ __all__ = [
     "wrap_words",
 ]
 
-_ESCAPES: Final = re.compile(
+_ESCAPE_SEQUENCE_PATTERN: Final = re.compile(
     r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)?|[ -/]*[0-~])?"
 )
 
@@ -73,7 +73,7 @@ TONE_STYLES: Final = {
     Tone.FOURTH: "blue",
 }
 """The Rich style for each tone."""
-_CODES: Final = {
+_ANSI_CODE_BY_STYLE: Final = {
     "bold": 1,
     "dim": 2,
     "underline": 4,
@@ -89,7 +89,7 @@ COLOR_MIN: Final = 30  # codes from here on are colours
 
 
 class Span(NamedTuple):
-    """A text in one tone; a click on it carries out `command`, written as after a colon."""
+    """A text in one tone; a click on it runs `command`, written as after a colon."""
 
     text: str
     tone: Tone = Tone.PLAIN
@@ -130,9 +130,9 @@ def to_ansi(line: Line, *, is_color: bool) -> str:
     """Return a line with ANSI escape codes."""
     parts = []
     for at, (text, tone, _) in enumerate(line.spans):
-        codes = [_CODES[word] for word in TONE_STYLES[tone].split()]
+        codes = [_ANSI_CODE_BY_STYLE[word] for word in TONE_STYLES[tone].split()]
         codes = [code for code in codes if is_color or code < COLOR_MIN]
-        codes += [_CODES["reverse"]] * (at < line.selected)
+        codes += [_ANSI_CODE_BY_STYLE["reverse"]] * (at < line.selected)
         parts.append(f"\x1b[{';'.join(map(str, codes))}m{text}\x1b[m" if codes else text)
     return "".join(parts)
 
@@ -141,7 +141,7 @@ def sanitize(text: str) -> str:
     """Return a text on one line, without escape sequences or control characters."""
     if text.isprintable():
         return text
-    shown = _ESCAPES.sub("", text).expandtabs(8)
+    shown = _ESCAPE_SEQUENCE_PATTERN.sub("", text).expandtabs(8)
     return "".join(
         character if character.isprintable() else " " if character.isspace() else ""
         for character in shown

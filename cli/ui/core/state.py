@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 __all__ = ["Command", "Explanation", "Prompt", "SessionState"]
 
 
-def _no_default(_session: SessionState) -> str:
+def _empty_default_text(_session: SessionState) -> str:
     return ""
 
 
@@ -50,7 +50,7 @@ class Command:
     kinds: frozenset[PageKind] = frozenset(PageKind)
     hint: str = ""
     asks: str = ""
-    begins: Callable[[SessionState], str] = _no_default
+    begins: Callable[[SessionState], str] = _empty_default_text
     is_live: bool = False
 
 
@@ -61,7 +61,7 @@ class Prompt:
     Attributes:
         command: The command.
         text: The text so far.
-        is_proposed: The text is a default, which the first typed character replaces.
+        is_default_text: The text is a default, which the first typed character replaces.
     """
 
     command: Command
@@ -89,7 +89,7 @@ class SessionState:
         question: The open confirmation, if any.
         presses: How many keys were pressed.
         note: The result of the last command; cleared by the next key.
-        is_note_bad: Whether that is an error.
+        is_note_error: Whether that is an error.
         history: The recent resource usage.
         use: The current resource usage.
         explanation: The explanation for the selected service.

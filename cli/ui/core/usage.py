@@ -25,7 +25,7 @@ Usage: TypeAlias = tuple[int, int]
 
 SAMPLE_INTERVAL_S: Final = 5.0  # as often as schedulers report usage
 SAMPLES_MAX: Final = 120  # 2 KB for each object
-_BARS: Final = "▁▂▃▄▅▆▇█"
+_BAR_CHARACTERS: Final = "▁▂▃▄▅▆▇█"
 
 
 def task_key(task: Task) -> str:
@@ -69,21 +69,21 @@ class UsageSamples:
 
     def __init__(self) -> None:
         """Start without samples."""
-        self._samples: dict[str, array[int]] = {}
+        self._samples_by_key: dict[str, array[int]] = {}
 
     def note(self, now: Mapping[str, Usage]) -> None:
         """Take a sample of everything, every `SAMPLE_INTERVAL_S` seconds."""
         samples: dict[str, array[int]] = {}
         for key, use in now.items():
-            kept = samples[key] = self._samples.get(key) or array("q")
+            kept = samples[key] = self._samples_by_key.get(key) or array("q")
             kept.extend(use)
             if len(kept) > 2 * SAMPLES_MAX:
                 del kept[:2]
-        self._samples = samples
+        self._samples_by_key = samples
 
     def of(self, key: str) -> tuple[Sequence[int], Sequence[int]]:
         """Return the samples of CPU and of memory, the newest last."""
-        kept = self._samples.get(key, array("q"))
+        kept = self._samples_by_key.get(key, array("q"))
         return kept[::2], kept[1::2]
 
 
@@ -98,5 +98,5 @@ def sparkline(values: Sequence[int], width: int, whole: int = 0) -> str:
     """
     shown = values[-width:] if width > 0 else ()
     top = whole or 1 << max(shown, default=0).bit_length()
-    last = len(_BARS) - 1
-    return "".join(_BARS[min(last, round(value / top * last))] for value in shown)
+    last = len(_BAR_CHARACTERS) - 1
+    return "".join(_BAR_CHARACTERS[min(last, round(value / top * last))] for value in shown)

@@ -53,7 +53,7 @@ def test_what_is_asked_for_after_a_break(
         yield client
 
     monkeypatch.setattr(session, "connected", connected)
-    monkeypatch.setattr("dray.cli.log_stream.AGAIN_S", 0.0)
+    monkeypatch.setattr("dray.cli.log_stream.RETRY_INTERVAL_S", 0.0)
     monkeypatch.setattr("sys.stdout", io.StringIO())
     hosts = {"DRAY_HOST": "192.0.2.1,192.0.2.2", "DRAY_INSECURE": "1"}
     assert main(["logs", "-f", "--tail", tail, "shop/web"], hosts) == 1

@@ -75,7 +75,7 @@ def current_replicas(session: SessionState) -> str:
     return str(numbers.pop()) if len(numbers) == 1 else ""
 
 
-def _services_handler(
+def _make_services_handler(
     make: Callable[[str, tuple[str, ...]], Change],
 ) -> Callable[[SessionState, str], Effect | None]:
     """Return a handler that applies a change to the chosen services of one project."""
@@ -92,8 +92,8 @@ def _services_handler(
     return act
 
 
-stop: Final = _services_handler(lambda project, services: Scale(project, services, 0))
-start: Final = _services_handler(Start)
+stop: Final = _make_services_handler(lambda project, services: Scale(project, services, 0))
+start: Final = _make_services_handler(Start)
 
 
 def restart(session: SessionState, _: str) -> Effect | None:
@@ -129,7 +129,7 @@ def remove(session: SessionState, _: str) -> Effect | None:
         case [PlacedVolume(), *_]:
             return PreviewChange(RemoveVolumes(tuple(chosen)))
         case _:
-            return _services_handler(Remove)(session, "")
+            return _make_services_handler(Remove)(session, "")
 
 
 def prune(_session: SessionState, _: str) -> Effect:
@@ -161,7 +161,7 @@ def availability_handler(wanted: Availability) -> Callable[[SessionState, str], 
     return act
 
 
-def _volume_handler(
+def _make_volume_handler(
     words: Callable[[str, str], tuple[str, ...]],
 ) -> Callable[[SessionState, str], Effect | None]:
     """Return a handler that runs a `dray volume` action on the selected volume.
@@ -188,10 +188,10 @@ def _volume_handler(
     return act
 
 
-move_volume: Final = _volume_handler(lambda name, node: ("move", name, node))
-backup_volume: Final = _volume_handler(lambda name, file: ("backup", name, file))
-restore_volume: Final = _volume_handler(lambda name, file: ("restore", file, name))
-copy_files: Final = _volume_handler(lambda _, text: ("cp", *shlex.split(text)))
+move_volume: Final = _make_volume_handler(lambda name, node: ("move", name, node))
+backup_volume: Final = _make_volume_handler(lambda name, file: ("backup", name, file))
+restore_volume: Final = _make_volume_handler(lambda name, file: ("restore", file, name))
+copy_files: Final = _make_volume_handler(lambda _, text: ("cp", *shlex.split(text)))
 
 
 def label(session: SessionState, text: str) -> Effect | None:

@@ -49,21 +49,21 @@ def open_page_handler(kind: PageKind) -> Callable[[SessionState, str], None]:
     """Return a handler that opens a page of a kind for the selection."""
 
     def act(session: SessionState, _: str) -> None:
-        place = page_for_selection(session, kind)
-        if place is None:
+        location = page_for_selection(session, kind)
+        if location is None:
             session.tell("Mark items of one project only", is_bad=True)
-        elif kind in (PageKind.EXPLAIN, PageKind.HISTORY) and not place.service:
+        elif kind in (PageKind.EXPLAIN, PageKind.HISTORY) and not location.service:
             session.tell("Select one service", is_bad=True)
         else:
-            session.go(place)
+            session.go(location)
 
     return act
 
 
 def show_secrets(session: SessionState, _: str) -> None:
     """List the secrets and configs of the project that is chosen, or of all."""
-    place = page_for_selection(session, PageKind.SECRETS)
-    session.go(PageLocation(PageKind.SECRETS, place.project if place else session.project))
+    location = page_for_selection(session, PageKind.SECRETS)
+    session.go(PageLocation(PageKind.SECRETS, location.project if location else session.project))
 
 
 def switch_tab_handler(step: int) -> Callable[[SessionState, str], None]:
@@ -92,7 +92,7 @@ def open_selected(session: SessionState, _: str) -> Effect | None:
     selected = page.selected if isinstance(page, ListPage) else None
     if selected is None:
         return None
-    place = page.place
+    location = page.place
     match selected.value:
         case Project() as project:
             session.go(PageLocation(PageKind.SERVICES, project.name))
@@ -108,22 +108,22 @@ def open_selected(session: SessionState, _: str) -> Effect | None:
             session.go(PageLocation(PageKind.TASKS, session.project, node=node.record.name))
         case PlacedImage() | PlacedVolume():
             return copy(session, "")
-        case _ if place.kind is PageKind.ROUTES:
-            session.go(_place_of_subject(selected.value[1].rpartition(":")[0]))
-        case _ if place.kind is PageKind.EVENTS:
-            session.go(_place_of_subject(selected.value.subject))
-        case _ if place.kind is PageKind.HISTORY:
+        case _ if location.kind is PageKind.ROUTES:
+            session.go(_page_for_event_subject(selected.value[1].rpartition(":")[0]))
+        case _ if location.kind is PageKind.EVENTS:
+            session.go(_page_for_event_subject(selected.value.subject))
+        case _ if location.kind is PageKind.HISTORY:
             session.go(
                 PageLocation(
-                    PageKind.DIFF, place.project, place.services, revision=int(selected.key)
+                    PageKind.DIFF, location.project, location.services, revision=int(selected.key)
                 )
             )
-        case _ if place.kind is PageKind.VALUES:
+        case _ if location.kind is PageKind.VALUES:
             return Copy(selected.value[1], selected.value[0])
     return None
 
 
-def _place_of_subject(subject: str) -> PageLocation:
+def _page_for_event_subject(subject: str) -> PageLocation:
     """Return the page of what an event is about: "node n1", "shop", "shop/web", "shop/web.2"."""
     kind, _, node = subject.partition(" ")
     if node:
@@ -214,8 +214,10 @@ def copy(session: SessionState, _: str) -> Effect | None:
         return None
     if page.place.kind is PageKind.VALUES:
         return open_selected(session, "")
-    selected, place = page.selected, page.place
-    session.go(PageLocation(PageKind.VALUES, place.project, place.services, key=selected.name))
+    selected, location = page.selected, page.place
+    session.go(
+        PageLocation(PageKind.VALUES, location.project, location.services, key=selected.name)
+    )
     values = session.page
     assert isinstance(values, ListPage)
     titles = [column.title.lower() for column in page.columns]
@@ -322,5 +324,5 @@ def save(session: SessionState, path: str) -> Effect | None:
 
 def default_file_name(session: SessionState) -> str:
     """Return a default file name for saving the page."""
-    place = session.page.place
-    return f"{place.subject.replace('/', '-').replace(', ', '-') or place.kind.value}.log"
+    location = session.page.place
+    return f"{location.subject.replace('/', '-').replace(', ', '-') or location.kind.value}.log"

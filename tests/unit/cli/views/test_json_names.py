@@ -22,7 +22,7 @@ def offered() -> dict[str, set[str]]:
 
 def _builds_json(node: ast.AST) -> bool:
     name = getattr(node, "name", "")
-    return "plain" in name or name.endswith("_to_json")
+    return "plain" in name or name.endswith("to_json")
 
 
 def _named(tree: ast.Module) -> Iterator[tuple[str, set[str]]]:
