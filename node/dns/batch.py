@@ -25,17 +25,19 @@ __all__ = ["DATAGRAMS_MAX", "QUERY_BYTES_MAX", "DatagramBatch"]
 
 DATAGRAMS_MAX: Final = 64  # read from one socket before moving on to the next
 QUERY_BYTES_MAX: Final = 4_096  # a query has one name; a longer datagram is cut and malformed
-_ID_BYTES: Final = 2
+_DNS_ID_BYTES: Final = 2
 # Padded: page-aligned slots would all start in the same few CPU cache lines.
 _SLOT_BYTES: Final = QUERY_BYTES_MAX + 192
 
 # <sys/socket.h> and <linux/in.h> where pointers have 64 bits.
-_NAME: Final = struct.Struct("=HHIQ")  # sockaddr_in: family, port, address, padding
-_VECTOR: Final = struct.Struct("=QQ")  # iovec: where, how much
-_HEADER: Final = struct.Struct("=QI4xQQQQI4xI4x")
+_SOCKADDR_IN: Final = struct.Struct("=HHIQ")  # sockaddr_in: family, port, address, padding
+_IOVEC: Final = struct.Struct("=QQ")  # iovec: where, how much
+_MMSGHDR: Final = struct.Struct("=QI4xQQQQI4xI4x")
 """mmsghdr: name and its size, iovecs and their count, control and its size, flags; length."""
-_LENGTHS: Final = [struct.Struct("=" + "56xI4x" * n) for n in range(DATAGRAMS_MAX + 1)]
-_SOURCES: Final = [struct.Struct("4x4s8x" * n) for n in range(DATAGRAMS_MAX + 1)]
+_LENGTH_STRUCTS_BY_COUNT: Final = [
+    struct.Struct("=" + "56xI4x" * n) for n in range(DATAGRAMS_MAX + 1)
+]
+_SOURCE_STRUCTS_BY_COUNT: Final = [struct.Struct("4x4s8x" * n) for n in range(DATAGRAMS_MAX + 1)]
 
 CacheMissHandler = Callable[[socket.socket, bytes, tuple[str, int]], None]
 """Handles a cache miss; called with the socket, the datagram and its source."""
@@ -45,7 +47,7 @@ class _KernelBuffer:
     """A buffer shared with the kernel: bytes for Python, and an address for system calls."""
 
     def __init__(self, size_bytes: int) -> None:
-        # A slice of a map is bytes, without another copy as of a bytearray.
+        # Slicing an mmap returns bytes directly; a bytearray would need a second copy.
         self.bytes = mmap.mmap(-1, size_bytes)
         self.address = ctypes.addressof(ctypes.c_char.from_buffer(self.bytes))
 
@@ -54,34 +56,34 @@ class DatagramBatch:
     """Buffers for one batch of datagrams. For one thread, and any number of sockets."""
 
     def __init__(self) -> None:
-        """Allocate it; see `make`."""
+        """Allocate the buffers. Use `make`, which checks platform support first."""
         libc = ctypes.CDLL(None)
-        self._receive = libc.recvmmsg
-        self._receive.argtypes = [
+        self._recvmmsg = libc.recvmmsg
+        self._recvmmsg.argtypes = [
             *(ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int, ctypes.c_void_p)
         ]
-        self._send = libc.sendmmsg
-        self._send.argtypes = [ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int]
+        self._sendmmsg = libc.sendmmsg
+        self._sendmmsg.argtypes = [ctypes.c_int, ctypes.c_void_p, ctypes.c_uint, ctypes.c_int]
         self._data = _KernelBuffer(DATAGRAMS_MAX * _SLOT_BYTES)
-        self._names = _KernelBuffer(DATAGRAMS_MAX * _NAME.size)
-        self._vectors_in = _KernelBuffer(DATAGRAMS_MAX * _VECTOR.size)
-        self._vectors_out = _KernelBuffer(DATAGRAMS_MAX * _VECTOR.size)
-        self._in = _KernelBuffer(DATAGRAMS_MAX * _HEADER.size)
-        self._out = _KernelBuffer(DATAGRAMS_MAX * _HEADER.size)
-        self._sizes_out = memoryview(self._vectors_out.bytes).cast("Q")[1::2]
-        self._starts = tuple(n * _SLOT_BYTES + _ID_BYTES for n in range(DATAGRAMS_MAX))
+        self._sockaddrs = _KernelBuffer(DATAGRAMS_MAX * _SOCKADDR_IN.size)
+        self._receive_iovecs = _KernelBuffer(DATAGRAMS_MAX * _IOVEC.size)
+        self._send_iovecs = _KernelBuffer(DATAGRAMS_MAX * _IOVEC.size)
+        self._receive_headers = _KernelBuffer(DATAGRAMS_MAX * _MMSGHDR.size)
+        self._send_headers = _KernelBuffer(DATAGRAMS_MAX * _MMSGHDR.size)
+        self._response_sizes = memoryview(self._send_iovecs.bytes).cast("Q")[1::2]
+        self._payload_offsets = tuple(n * _SLOT_BYTES + _DNS_ID_BYTES for n in range(DATAGRAMS_MAX))
         for n in range(DATAGRAMS_MAX):
-            self._link_header(n, self._in, self._vectors_in)
-            self._link_header(n, self._out, self._vectors_out)
+            self._init_message_header(n, self._receive_headers, self._receive_iovecs)
+            self._init_message_header(n, self._send_headers, self._send_iovecs)
 
-    def _link_header(self, n: int, headers: _KernelBuffer, vectors: _KernelBuffer) -> None:
+    def _init_message_header(self, n: int, headers: _KernelBuffer, vectors: _KernelBuffer) -> None:
         """Point the n-th header at the n-th address and data slot."""
         slot = self._data.address + n * _SLOT_BYTES
-        _VECTOR.pack_into(vectors.bytes, n * _VECTOR.size, slot, QUERY_BYTES_MAX)
-        name = self._names.address + n * _NAME.size
-        vector = vectors.address + n * _VECTOR.size
-        header = (name, _NAME.size, vector, 1, 0, 0, 0, 0)
-        _HEADER.pack_into(headers.bytes, n * _HEADER.size, *header)
+        _IOVEC.pack_into(vectors.bytes, n * _IOVEC.size, slot, QUERY_BYTES_MAX)
+        name = self._sockaddrs.address + n * _SOCKADDR_IN.size
+        vector = vectors.address + n * _IOVEC.size
+        header = (name, _SOCKADDR_IN.size, vector, 1, 0, 0, 0, 0)
+        _MMSGHDR.pack_into(headers.bytes, n * _MMSGHDR.size, *header)
 
     @classmethod
     def make(cls) -> DatagramBatch | None:
@@ -107,49 +109,49 @@ class DatagramBatch:
             most: Maximum number of datagrams, at most `DATAGRAMS_MAX`.
         """
         descriptor = bound.fileno()
-        at = self._in.address
-        count: int = self._receive(descriptor, at, most, socket.MSG_DONTWAIT, None)
+        offset = self._receive_headers.address
+        count: int = self._recvmmsg(descriptor, offset, most, socket.MSG_DONTWAIT, None)
         if count <= 0:
             return 0
-        data, sizes = self._data.bytes, self._sizes_out
-        lengths = _LENGTHS[count].unpack_from(self._in.bytes)
-        sources = _SOURCES[count].unpack_from(self._names.bytes)
+        data, sizes = self._data.bytes, self._response_sizes
+        lengths = _LENGTH_STRUCTS_BY_COUNT[count].unpack_from(self._receive_headers.bytes)
+        sources = _SOURCE_STRUCTS_BY_COUNT[count].unpack_from(self._sockaddrs.bytes)
         begin = missed = 0
         for n, start, length, source in zip(
-            range(count), self._starts, lengths, sources, strict=False
+            range(count), self._payload_offsets, lengths, sources, strict=False
         ):
             try:
-                answer = next(tables[source][data[start : start + length - _ID_BYTES]])
+                answer = next(tables[source][data[start : start + length - _DNS_ID_BYTES]])
             except KeyError:
-                counts.unsent += self._send_all(descriptor, begin, n)
+                counts.unsent += self._send_responses(descriptor, begin, n)
                 begin = n + 1
                 missed += 1
                 miss(bound, *self._read_datagram(n, length))
                 continue
             size = len(answer)
             data[start : start + size] = answer
-            sizes[n] = _ID_BYTES + size
-        counts.unsent += self._send_all(descriptor, begin, count)
+            sizes[n] = _DNS_ID_BYTES + size
+        counts.unsent += self._send_responses(descriptor, begin, count)
         counts.received += count
         counts.ready += count - missed
         return count
 
-    def _send_all(self, descriptor: int, begin: int, end: int) -> int:
-        """Send the answers from `begin` to before `end`; return how many the kernel did not take.
+    def _send_responses(self, descriptor: int, begin: int, end: int) -> int:
+        """Send the responses in [begin, end); return how many the kernel rejected.
 
         Those are dropped: the buffer is full, or the client is gone.
         """
         unsent = 0
         while begin < end:
-            at = self._out.address + begin * _HEADER.size
-            sent = self._send(descriptor, at, end - begin, socket.MSG_DONTWAIT)
+            offset = self._send_headers.address + begin * _MMSGHDR.size
+            sent = self._sendmmsg(descriptor, offset, end - begin, socket.MSG_DONTWAIT)
             unsent += sent <= 0
             begin += max(sent, 1)
         return unsent
 
     def _read_datagram(self, n: int, length: int) -> tuple[bytes, tuple[str, int]]:
-        """Return a datagram and where it came from, as a socket of Python does."""
-        at = n * _SLOT_BYTES
-        name = self._names.bytes[n * _NAME.size : (n + 1) * _NAME.size]
+        """Return a datagram and its source address, like `socket.recvfrom`."""
+        offset = n * _SLOT_BYTES
+        name = self._sockaddrs.bytes[n * _SOCKADDR_IN.size : (n + 1) * _SOCKADDR_IN.size]
         port = int.from_bytes(name[2:4], "big")
-        return self._data.bytes[at : at + length], (socket.inet_ntoa(name[4:8]), port)
+        return self._data.bytes[offset : offset + length], (socket.inet_ntoa(name[4:8]), port)

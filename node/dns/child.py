@@ -75,63 +75,73 @@ class _ServerProcess:
         system = random.SystemRandom()
         rng = random.Random(system.getrandbits(64))
         self._config = config
-        self._resolv_conf = resolv_conf
-        self._writer = writer
+        self._resolv_conf_path = resolv_conf
+        self._daemon_writer = writer
         self._clock = clock
-        self._mirror = ViewReplica()
+        self._view_replica = ViewReplica()
         self._server = DnsServer(config, clock=clock, rng=rng, id_rng=system)
         self._upstreams: tuple[HostPort, ...] | None = None
-        self._staying = staying
+        self._handover_paths = staying
         self._handover_socket = HandoverSocket(staying.place) if staying is not None else None
         self._handover_fault = ""
-        self._clients: tuple[str, ...] = ()
-        self._is_answering = asyncio.Event()
+        self._client_addresses: tuple[str, ...] = ()
+        self._serving_event = asyncio.Event()
         self._is_orphaned = False
         self._handover_ended = (
             asyncio.Event()
-        )  # a daemon that connected is gone, or has its own server
+        )  # a connected daemon has exited, or has started its own server
 
     async def run(self, reader: asyncio.StreamReader, bound: BoundSockets) -> None:
-        """Serve until the parent is gone, and longer where that is wanted."""
+        """Serve until the daemon exits, or beyond that if a handover socket is configured."""
         async with asyncio.TaskGroup() as group:
-            started: list[asyncio.Task[None]] = []
+            background_tasks: list[asyncio.Task[None]] = []
             while (message := await read_frame(reader)) is not None:
                 kind, *arguments = message
                 if kind == Kind.START:
                     _freeze_gc()
-                    started.append(group.create_task(self._server.run(self._on_ready, bound)))
-                    started.append(group.create_task(self._watch()))
-                    started.append(group.create_task(self._adjust_priority()))
+                    background_tasks.append(
+                        group.create_task(self._server.run(self._on_ready, bound))
+                    )
+                    background_tasks.append(
+                        group.create_task(self._watch_upstreams_and_report_status())
+                    )
+                    background_tasks.append(group.create_task(self._adjust_priority()))
                     if self._handover_socket is not None:
-                        started.append(
+                        background_tasks.append(
                             group.create_task(self._accept_handovers(self._handover_socket, bound))
                         )
                 elif kind == Kind.EXPLAIN:
-                    group.create_task(self._explain(*arguments))
+                    group.create_task(self._explain_query(*arguments))
                 elif kind == Kind.SERVICES:
-                    await self._apply_updates(*arguments)
+                    await self._apply_service_updates(*arguments)
                 elif kind == Kind.MEMBERS:
-                    self._mirror.set_members(*arguments)
-                    self._server.take(self._mirror, ())
+                    self._view_replica.set_members(*arguments)
+                    self._server.take(self._view_replica, ())
                 else:
                     assert kind == Kind.CLIENTS, kind
-                    self._clients = tuple(arguments[0])
+                    self._client_addresses = tuple(arguments[0])
                     self._server.set_clients(arguments[0])
                 await pause()
-            if started and self._staying is not None and self._handover_socket is not None:
-                await self._serve_orphaned(self._staying, self._handover_socket)
-            for task in started:
+            if (
+                background_tasks
+                and self._handover_paths is not None
+                and self._handover_socket is not None
+            ):
+                await self._serve_orphaned(self._handover_paths, self._handover_socket)
+            for task in background_tasks:
                 task.cancel()
 
     # ---- without the parent
 
-    async def _serve_orphaned(self, staying: Staying, place: HandoverSocket) -> None:
-        """Continue to answer without the parent, as long as there are clients and no successor."""
+    async def _serve_orphaned(
+        self, handover_paths: Staying, handover_socket: HandoverSocket
+    ) -> None:
+        """Keep serving without the daemon while there are clients and no successor."""
         self._is_orphaned = True
         _detach_output()
-        while not place.has_successor():
-            if not _has_entries(staying.clients):
-                place.leave()
+        while not handover_socket.has_successor():
+            if not _has_entries(handover_paths.clients):
+                handover_socket.leave()
                 return
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(ORPHAN_POLL_INTERVAL_S):
@@ -139,51 +149,55 @@ class _ServerProcess:
             self._handover_ended.clear()
         await self._server.finish()
 
-    async def _accept_handovers(self, place: HandoverSocket, bound: BoundSockets) -> None:
+    async def _accept_handovers(self, handover_socket: HandoverSocket, bound: BoundSockets) -> None:
         """Claim the handover socket once serving; then serve each daemon that connects to it."""
-        await self._is_answering.wait()
+        await self._serving_event.wait()
         try:
-            place.take()
+            handover_socket.take()
         except OSError as error:
             self._handover_fault = f"DNS will stop with the daemon: {error}"
         self._send_to_daemon(frame(Kind.READY, os.getpid()))
         loop = asyncio.get_running_loop()
         async with asyncio.TaskGroup() as group:
-            while place.listener is not None:
-                connection, _ = await loop.sock_accept(place.listener)
-                group.create_task(self._hand_over(connection, bound))
+            while handover_socket.listener is not None:
+                connection, _ = await loop.sock_accept(handover_socket.listener)
+                group.create_task(self._hand_over_sockets(connection, bound))
 
-    async def _hand_over(self, connection: socket.socket, bound: BoundSockets) -> None:
+    async def _hand_over_sockets(self, connection: socket.socket, bound: BoundSockets) -> None:
         """Pass the sockets to a new daemon if this server is orphaned; wait until it is done."""
         with contextlib.closing(connection), contextlib.suppress(OSError):
             if self._is_orphaned:
-                known = (key for key in self._mirror.services() if self._mirror.endpoints(key))
-                hand_over(connection, bound, known, self._clients)
+                service_keys = (
+                    key
+                    for key in self._view_replica.services()
+                    if self._view_replica.endpoints(key)
+                )
+                hand_over(connection, bound, service_keys, self._client_addresses)
                 connection.setblocking(False)
                 await asyncio.get_running_loop().sock_recv(connection, 1)
                 self._handover_ended.set()
 
     # ---- with the parent
 
-    async def _apply_updates(self, updates: list[ServiceUpdate]) -> None:
+    async def _apply_service_updates(self, updates: list[ServiceUpdate]) -> None:
         """Apply service updates one at a time, answering queries in between."""
         for update in updates:
             await pause()
-            service = self._mirror.put(update)
+            service = self._view_replica.put(update)
             await pause()
-            self._server.take(self._mirror, (service,))
+            self._server.take(self._view_replica, (service,))
 
     def _on_ready(self) -> None:
-        self._is_answering.set()
+        self._serving_event.set()
         if self._handover_socket is None:
             self._send_to_daemon(frame(Kind.READY, os.getpid()))
 
     def _send_to_daemon(self, message: bytes) -> None:
         if not self._is_orphaned:
-            self._writer.write(message)
+            self._daemon_writer.write(message)
 
-    async def _explain(self, number: int, query: DnsQuery) -> None:
-        from dray.node.dns.explain import explain  # it takes memory, and few ask
+    async def _explain_query(self, number: int, query: DnsQuery) -> None:
+        from dray.node.dns.explain import explain  # imported late: large and rarely used
 
         try:
             explanation = await explain(query, self._server)
@@ -192,47 +206,47 @@ class _ServerProcess:
         else:
             self._send_to_daemon(frame(Kind.EXPLAINED, number, explanation))
 
-    async def _watch(self) -> None:
-        """Keep the upstream servers up to date, and tell the parent what has changed."""
-        turn = 0
+    async def _watch_upstreams_and_report_status(self) -> None:
+        """Keep the upstream servers up to date, and report status changes to the daemon."""
+        tick = 0
         text: str | None = None
-        stamp: tuple[int, ...] | None = None
+        fingerprint: tuple[int, ...] | None = None
         last_status = b""
         while True:
-            newest = (
-                _fingerprint_file(self._resolv_conf)
-                if turn % RESOLV_CONF_POLL_INTERVAL_S == 0
-                else stamp
+            new_fingerprint = (
+                _fingerprint_file(self._resolv_conf_path)
+                if tick % RESOLV_CONF_POLL_INTERVAL_S == 0
+                else fingerprint
             )
-            if newest != stamp or text is None:
-                stamp = newest
-                newer = await asyncio.to_thread(_read, self._resolv_conf)
-                if newer != text and self._server.forwarder is not None:
-                    text = newer
+            if new_fingerprint != fingerprint or text is None:
+                fingerprint = new_fingerprint
+                new_text = await asyncio.to_thread(_read_resolv_conf, self._resolv_conf_path)
+                if new_text != text and self._server.forwarder is not None:
+                    text = new_text
                     own_addresses = (*self._config.listen, *self._server.addresses())
                     self._upstreams = upstreams_of(parse_resolv_conf(text), own_addresses)
                     self._server.set_upstreams(self._upstreams)
             servers = [str(server) for server in self._upstreams or ()]
-            status = frame(Kind.STATUS, self._server.counts, self._faults(), servers)
+            status = frame(Kind.STATUS, self._server.counts, self._collect_faults(), servers)
             if status != last_status:
                 self._send_to_daemon(status)
                 last_status = status
             await sleep_in_step(self._clock, 1.0)
-            turn += 1
+            tick += 1
 
     async def _adjust_priority(self) -> None:
         """Adjust the scheduling priority to the CPU usage.
 
         While usage is low, a profiling timer triggers the next check instead of polling.
         """
-        urgency = PriorityPolicy()
-        apply(is_urgent=urgency.is_urgent)
+        policy = PriorityPolicy()
+        apply(is_urgent=policy.is_urgent)
         is_busy = asyncio.Event()
         asyncio.get_running_loop().add_signal_handler(signal.SIGPROF, is_busy.set)
         used_s, at_s = time.process_time(), self._clock.monotonic_s()
         try:
             while True:
-                if urgency.is_urgent:
+                if policy.is_urgent:
                     is_busy.clear()
                     signal.setitimer(
                         signal.ITIMER_PROF, CPU_CHECK_INTERVAL_S * REALTIME_CPU_SHARE_MAX
@@ -241,25 +255,25 @@ class _ServerProcess:
                 else:
                     await self._clock.sleep(CPU_CHECK_INTERVAL_S)
                 now_used_s, now_s = time.process_time(), self._clock.monotonic_s()
-                if urgency.note(now_used_s - used_s, now_s - at_s):
-                    apply(is_urgent=urgency.is_urgent)
+                if policy.note(now_used_s - used_s, now_s - at_s):
+                    apply(is_urgent=policy.is_urgent)
                 used_s, at_s = now_used_s, now_s
         finally:
             signal.setitimer(signal.ITIMER_PROF, 0.0)  # without a handler it ends the process
 
-    def _faults(self) -> dict[str, str]:
+    def _collect_faults(self) -> dict[str, str]:
         forwarder = self._server.forwarder
         faults = {"place": self._handover_fault} if self._handover_fault else {}
         if forwarder is None or self._upstreams is None:
             return faults
         if not forwarder.servers():
             faults["none"] = (
-                f"{self._resolv_conf} has no usable name server, so containers can only resolve "
+                f"{self._resolv_conf_path} has no usable name server, so containers can only resolve "
                 "names of the cluster: add a `nameserver` line"
             )
         for address in forwarder.loops():
             faults[f"loop {address}"] = (
-                f"the name server {address} in {self._resolv_conf} forwards to this node, and is "
+                f"the name server {address} in {self._resolv_conf_path} forwards to this node, and is "
                 "not used: name another one"
             )
         return faults
@@ -274,8 +288,8 @@ def _fingerprint_file(path: Path) -> tuple[int, ...]:
     return status.st_dev, status.st_ino, status.st_mtime_ns, status.st_size
 
 
-def _read(path: Path) -> str:
-    """Return a file's beginning; a file that is not there is empty, as for C libraries."""
+def _read_resolv_conf(path: Path) -> str:
+    """Return the start of the file. A missing file reads as empty, as in C libraries."""
     try:
         with path.open("rb") as file:
             return file.read(RESOLV_CONF_BYTES_MAX).decode("utf-8", "replace")
@@ -294,10 +308,10 @@ def _has_entries(directory: Path) -> bool:
 
 def _detach_output() -> None:
     """Redirect inherited output to /dev/null, because a reader may be waiting for EOF."""
-    nowhere = os.open(os.devnull, os.O_WRONLY)
+    devnull_fd = os.open(os.devnull, os.O_WRONLY)
     for number in (sys.stdout.fileno(), sys.stderr.fileno()):
-        os.dup2(nowhere, number)
-    os.close(nowhere)
+        os.dup2(devnull_fd, number)
+    os.close(devnull_fd)
 
 
 def _freeze_gc() -> None:
@@ -307,8 +321,8 @@ def _freeze_gc() -> None:
     gc.set_threshold(*GC_THRESHOLDS)
 
 
-async def _serve(control: int, bound: BoundSockets, staying: Staying | None) -> None:
-    with socket.socket(fileno=control) as control_socket:
+async def _serve(control_fd: int, bound: BoundSockets, handover_paths: Staying | None) -> None:
+    with socket.socket(fileno=control_fd) as control_socket:
         reader, writer = await asyncio.open_unix_connection(
             sock=control_socket, limit=READ_BYTES_MAX
         )
@@ -317,7 +331,7 @@ async def _serve(control: int, bound: BoundSockets, staying: Staying | None) -> 
             return
         kind, config, resolv_conf = first
         assert kind == Kind.CONFIG, kind
-        child = _ServerProcess(config, resolv_conf, staying, writer, SystemClock())
+        child = _ServerProcess(config, resolv_conf, handover_paths, writer, SystemClock())
         try:
             await child.run(reader, bound)
         finally:
@@ -325,7 +339,7 @@ async def _serve(control: int, bound: BoundSockets, staying: Staying | None) -> 
 
 
 def _exit_with_parent(parent_pid: int) -> None:
-    """Let the kernel end this process when its parent ends; end now if that has happened."""
+    """Have the kernel kill this process when its parent exits; exit now if it already has."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     if os.getppid() != parent_pid:
         sys.exit(0)
@@ -340,13 +354,13 @@ def _daemonize() -> None:
 
 
 def main() -> None:
-    """Run the process; its argument says which descriptors are what."""
+    """Run the process. Its argument is JSON that lists the inherited file descriptors."""
     arguments = json.loads(sys.argv[1])
-    staying = Staying(*map(Path, arguments["staying"])) if arguments["staying"] else None
-    # The parent says when to end, also when a signal meets the whole group.
+    handover_paths = Staying(*map(Path, arguments["staying"])) if arguments["staying"] else None
+    # The daemon decides when to exit, even if a signal is sent to the whole process group.
     for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(signal_number, signal.SIG_IGN)
-    if staying is None:
+    if handover_paths is None:
         _exit_with_parent(arguments["parent"])
     else:
         _daemonize()
@@ -357,7 +371,7 @@ def main() -> None:
     )
     for listening in (*bound.udp, *bound.tcp):
         listening.setblocking(False)
-    asyncio.run(_serve(arguments["control"], bound, staying))
+    asyncio.run(_serve(arguments["control"], bound, handover_paths))
 
 
 if __name__ == "__main__":

@@ -27,16 +27,16 @@ async def explain(query: DnsQuery, server: DnsServer) -> DnsAnswer:
     Raises:
         InvalidRequest: The name, type, project or service is invalid.
     """
-    asked = _parse(query)
-    asker = _get_client(query, server)
-    found = server.zone.find(asked.labels, asker)
-    answer = resolve(asked, server.zone, asker, server.rng, TCP_BYTES_MAX)
+    parsed_query = _to_wire_query(query)
+    asker = _get_client_identity(query, server)
+    lookup = server.zone.find(parsed_query.labels, asker)
+    answer = resolve(parsed_query, server.zone, asker, server.rng, TCP_BYTES_MAX)
     if isinstance(answer, Forward):
-        return await _explain_forwarded(asked, server)
-    return _explain_zone_response(asked, found, answer, server.zone.view)
+        return await _explain_forwarded(parsed_query, server)
+    return _explain_zone_response(parsed_query, lookup, answer, server.zone.view)
 
 
-def _parse(query: DnsQuery) -> Query:
+def _to_wire_query(query: DnsQuery) -> Query:
     """Return the query in the form that the server gets."""
     rtype = (query.type or "A").upper()
     try:
@@ -52,7 +52,7 @@ def _parse(query: DnsQuery) -> Query:
     return parsed
 
 
-def _get_client(query: DnsQuery, server: DnsServer) -> DnsClient:
+def _get_client_identity(query: DnsQuery, server: DnsServer) -> DnsClient:
     """Return the client identity that a query is made for."""
     if not query.project:
         return HOST_CLIENT
@@ -73,15 +73,17 @@ def _get_client(query: DnsQuery, server: DnsServer) -> DnsClient:
 
 
 def _explain_zone_response(
-    asked: Query, found: LookupResult, answer: Answer, view: FactView | None
+    parsed_query: Query, lookup: LookupResult, answer: Answer, view: FactView | None
 ) -> DnsAnswer:
     message = dns.message.from_wire(answer.variants[0])
-    endpoints = [endpoint for match in found.considered for endpoint in _endpoints(match, view)]
-    name = _format_name(found.name or asked.labels)
-    source = "node" if found.is_node else "endpoints"
-    if any(match.vip for match in found.considered):
+    endpoints = [
+        endpoint for match in lookup.considered for endpoint in _describe_endpoints(match, view)
+    ]
+    name = _format_name(lookup.name or parsed_query.labels)
+    source = "node" if lookup.is_node else "endpoints"
+    if any(match.vip for match in lookup.considered):
         source = "the service's own address"
-    elif not found.considered and not found.is_node:
+    elif not lookup.considered and not lookup.is_node:
         source = "zone"
     return DnsAnswer(
         name=name,
@@ -89,13 +91,13 @@ def _explain_zone_response(
         records=_format_records(message, name),
         endpoints=tuple(endpoints),
         source=source,
-        is_last_resort=found.is_last_resort,
+        is_last_resort=lookup.is_last_resort,
     )
 
 
-def _endpoints(considered: ServiceMatch, view: FactView | None) -> list[DnsEndpoint]:
+def _describe_endpoints(service_match: ServiceMatch, view: FactView | None) -> list[DnsEndpoint]:
     endpoints: list[DnsEndpoint] = []
-    for judged in considered.selection.judged:
+    for judged in service_match.selection.judged:
         node_id = judged.view.node_id
         member = view.member(node_id) if view is not None else None
         name = member.name if member is not None else ""
@@ -104,19 +106,19 @@ def _endpoints(considered: ServiceMatch, view: FactView | None) -> list[DnsEndpo
     return endpoints
 
 
-async def _explain_forwarded(asked: Query, server: DnsServer) -> DnsAnswer:
-    name = _format_name(asked.labels)
+async def _explain_forwarded(parsed_query: Query, server: DnsServer) -> DnsAnswer:
+    name = _format_name(parsed_query.labels)
     if server.forwarder is None:
         return DnsAnswer(name, RCode.SERVFAIL.name, source="upstream")
-    kept, was_known = await server.forwarder.look_up(question_of(asked))
-    if kept is None:
+    response, was_cached = await server.forwarder.look_up(question_of(parsed_query))
+    if response is None:
         return DnsAnswer(name, RCode.SERVFAIL.name, source="upstream: no server answered")
-    message = dns.message.from_wire(kept.data)
+    message = dns.message.from_wire(response.data)
     return DnsAnswer(
         name=name,
         code=dns.rcode.to_text(message.rcode()),
         records=_format_records(message),
-        source="cache" if was_known else f"upstream {kept.source}",
+        source="cache" if was_cached else f"upstream {response.source}",
     )
 
 

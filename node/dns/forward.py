@@ -55,8 +55,8 @@ CLIENT_WAITS_MAX: Final = 256  # of one client at once: a crawler asks for A and
 QUESTION_WAITS_MAX: Final = 256  # clients that wait for one question
 DEMOTION_S: Final = 10.0  # how long an unresponsive server is tried last
 RECEIVED_BYTES_MAX: Final = 65_535
-_PROBE_LABEL: Final = "_loop"
-_TXT: Final = 16
+_LOOP_PROBE_LABEL: Final = "_loop"
+_TXT_TYPE: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ class Waiter:
 
 
 @dataclass(slots=True)
-class _Server:
+class _UpstreamServer:
     """The state of an upstream server.
 
     Attributes:
@@ -92,7 +92,7 @@ class _Server:
 
 
 @dataclass(slots=True)
-class _Counts:
+class _ForwarderCounters:
     asked: int = 0
     failed: int = 0
     refused: int = 0
@@ -100,7 +100,7 @@ class _Counts:
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _PendingQueries:
     """The pending queries, by question and by client."""
 
     by_question: dict[Question, list[Waiter]] = field(default_factory=dict)
@@ -109,7 +109,7 @@ class _Waiting:
 
 def is_loop_probe(labels: Labels) -> bool:
     """Return whether a name is one of the forwarder's loop detection probes."""
-    return len(labels) == len(ZONE_LABELS) + 2 and labels[1:] == (_PROBE_LABEL, *ZONE_LABELS)
+    return len(labels) == len(ZONE_LABELS) + 2 and labels[1:] == (_LOOP_PROBE_LABEL, *ZONE_LABELS)
 
 
 class Forwarder:
@@ -130,32 +130,34 @@ class Forwarder:
             rng: Draws ids, from a source that others cannot guess.
             deadline_s: How long a question may wait, over all servers.
         """
-        self._deadline_s = deadline_s
-        self._group = group
+        self._timeout_s = deadline_s
+        self._task_group = group
         self._clock = clock
         self._rng = rng
-        self._servers: list[_Server] = []
-        self._waiting = _Waiting()
+        self._servers: list[_UpstreamServer] = []
+        self._pending = _PendingQueries()
         self._cache = UpstreamCache()
-        self._turns = itertools.count()
-        self._probes: dict[str, _Server] = {}
-        self.counts = _Counts()
+        self._rotation_counter = itertools.count()
+        self._servers_by_probe_token: dict[str, _UpstreamServer] = {}
+        self.counts = _ForwarderCounters()
 
     # ---- servers
 
     def set_servers(self, servers: tuple[HostPort, ...]) -> None:
         """Set the servers to ask, in order, and find out which of them forward to this node."""
         if [server.address for server in self._servers] != list(servers):
-            self._servers = [_Server(address) for address in servers]
+            self._servers = [_UpstreamServer(address) for address in servers]
             self._cache.clear()
-        self._probes = {f"{self._rng.getrandbits(64):016x}": upstream for upstream in self._servers}
-        for token, server in self._probes.items():
-            labels = (token, _PROBE_LABEL, *ZONE_LABELS)
-            self._group.create_task(self._ask_server(server, Question(labels, _TXT)))
+        self._servers_by_probe_token = {
+            f"{self._rng.getrandbits(64):016x}": upstream for upstream in self._servers
+        }
+        for token, server in self._servers_by_probe_token.items():
+            labels = (token, _LOOP_PROBE_LABEL, *ZONE_LABELS)
+            self._task_group.create_task(self._query_server(server, Question(labels, _TXT_TYPE)))
 
     def note_probe(self, labels: Labels) -> None:
         """Note that a loop probe has arrived here."""
-        server = self._probes.get(labels[0])
+        server = self._servers_by_probe_token.get(labels[0])
         if server is not None:
             server.is_loop = True
 
@@ -172,36 +174,38 @@ class Forwarder:
     @property
     def has_pending_queries(self) -> bool:
         """Whether any query is pending."""
-        return bool(self._waiting.by_question)
+        return bool(self._pending.by_question)
 
     def kept(self, query: Query, size_bytes_max: int) -> bytes | None:
         """Return the cached response to a query, or None."""
         cached = self._cache.get(question_of(query), self._clock.monotonic_s())
         if cached is None:
             return None
-        return adapt_response(cached[0], query, cached[1], size_bytes_max, next(self._turns))
+        return adapt_response(
+            cached[0], query, cached[1], size_bytes_max, next(self._rotation_counter)
+        )
 
     def submit(self, waiter: Waiter) -> None:
         """Forward a query; `waiter.reply` is called once, with the response or SERVFAIL."""
         question = question_of(waiter.query)
-        waiters = self._waiting.by_question.get(question)
+        waiters = self._pending.by_question.get(question)
         if any(_is_retransmission(waiter, other) for other in waiters or ()):
             return
         is_full = (
-            len(self._waiting.by_question) >= QUESTIONS_MAX
+            len(self._pending.by_question) >= QUESTIONS_MAX
             if waiters is None
             else (len(waiters) >= QUESTION_WAITS_MAX)
         )
-        if is_full or self._waiting.by_client[waiter.client] >= CLIENT_WAITS_MAX:
+        if is_full or self._pending.by_client[waiter.client] >= CLIENT_WAITS_MAX:
             self.counts.refused += 1
             waiter.reply(failure(waiter.query, waiter.size_bytes_max))
             return
-        self._waiting.by_client[waiter.client] += 1
+        self._pending.by_client[waiter.client] += 1
         if waiters is not None:
             waiters.append(waiter)
             return
-        self._waiting.by_question[question] = [waiter]
-        self._group.create_task(self._answer(question))
+        self._pending.by_question[question] = [waiter]
+        self._task_group.create_task(self._resolve_and_reply(question))
 
     async def look_up(self, question: Question) -> tuple[UpstreamResponse | None, bool]:
         """Return the response to a question, or None; and whether it came from the cache."""
@@ -211,62 +215,64 @@ class Forwarder:
             return cached[0], True
         stale = self._cache.stale(question, now_s)
         self.counts.asked += 1
-        kept = await self._ask(
-            question, TIMEOUT_WITH_STALE_S if stale is not None else self._deadline_s
+        response = await self._query_upstreams(
+            question, TIMEOUT_WITH_STALE_S if stale is not None else self._timeout_s
         )
-        if kept is not None:
-            self._cache.put(question, kept, self._clock.monotonic_s())
-        if kept is None or kept.is_failure:
+        if response is not None:
+            self._cache.put(question, response, self._clock.monotonic_s())
+        if response is None or response.is_failure:
             self.counts.failed += 1
-            kept = kept if stale is None else dataclasses.replace(stale, ttl_s=STALE_TTL_S)
-        return kept, False
+            response = response if stale is None else dataclasses.replace(stale, ttl_s=STALE_TTL_S)
+        return response, False
 
-    async def _answer(self, question: Question) -> None:
-        """Ask a question and send the answer to all who wait for it by then."""
+    async def _resolve_and_reply(self, question: Question) -> None:
+        """Resolve a question, and respond to every client that is waiting for it by then."""
         try:
-            kept, _ = await self.look_up(question)
+            response, _ = await self.look_up(question)
         finally:
-            waiters = self._waiting.by_question.pop(question)
+            waiters = self._pending.by_question.pop(question)
             for waiter in waiters:
-                self._waiting.by_client[waiter.client] -= 1
-                if not self._waiting.by_client[waiter.client]:
-                    del self._waiting.by_client[waiter.client]
+                self._pending.by_client[waiter.client] -= 1
+                if not self._pending.by_client[waiter.client]:
+                    del self._pending.by_client[waiter.client]
         for waiter in waiters:
-            if kept is None:
+            if response is None:
                 waiter.reply(failure(waiter.query, waiter.size_bytes_max))
             else:
-                size, turn = waiter.size_bytes_max, next(self._turns)
-                waiter.reply(adapt_response(kept, waiter.query, kept.ttl_s, size, turn))
+                size, turn = waiter.size_bytes_max, next(self._rotation_counter)
+                waiter.reply(adapt_response(response, waiter.query, response.ttl_s, size, turn))
 
-    async def _ask(self, question: Question, deadline_s: float) -> UpstreamResponse | None:
+    async def _query_upstreams(
+        self, question: Question, deadline_s: float
+    ) -> UpstreamResponse | None:
         """Return the first successful response, else an error response, else None."""
         ends_at_s = self._clock.monotonic_s() + deadline_s
-        tries = self._iter_attempts()
+        attempts = self._iter_attempts()
         running: set[asyncio.Task[UpstreamResponse | None]] = set()
         failed: UpstreamResponse | None = None
         try:
-            while (left_s := ends_at_s - self._clock.monotonic_s()) > 0:
-                server = next(tries, None)
+            while (remaining_s := ends_at_s - self._clock.monotonic_s()) > 0:
+                server = next(attempts, None)
                 if server is not None:
-                    ask = self._ask_server(server, question)
+                    ask = self._query_server(server, question)
                     running.add(asyncio.create_task(ask))
                 elif not running:
                     break
-                step_s = left_s if server is None else min(NEXT_SERVER_DELAY_S, left_s)
+                step_s = remaining_s if server is None else min(NEXT_SERVER_DELAY_S, remaining_s)
                 done, running = await asyncio.wait(
                     running, timeout=step_s, return_when=asyncio.FIRST_COMPLETED
                 )
-                for kept in [task.result() for task in done]:
-                    if kept is not None and not kept.is_failure:
-                        return kept
-                    failed = kept or failed
+                for response in [task.result() for task in done]:
+                    if response is not None and not response.is_failure:
+                        return response
+                    failed = response or failed
             return failed
         finally:
             for task in running:
                 task.cancel()
             await asyncio.gather(*running, return_exceptions=True)
 
-    def _iter_attempts(self) -> Iterator[_Server]:
+    def _iter_attempts(self) -> Iterator[_UpstreamServer]:
         """Yield the servers to ask, in order; those that did not answer lately come last."""
         now_s = self._clock.monotonic_s()
         servers = [server for server in self._servers if not server.is_loop]
@@ -274,16 +280,18 @@ class Forwarder:
         for at in range(TRIES_MAX if servers else 0):
             yield servers[at % len(servers)]
 
-    async def _ask_server(self, server: _Server, question: Question) -> UpstreamResponse | None:
-        """Ask one server, over TCP if need be; None: it gave no answer."""
-        ident = self._rng.getrandbits(16)
+    async def _query_server(
+        self, server: _UpstreamServer, question: Question
+    ) -> UpstreamResponse | None:
+        """Query one server, retrying over TCP if needed. Return None without a response."""
+        message_id = self._rng.getrandbits(16)
         start_s = self._clock.monotonic_s()
-        data = question_bytes(question, ident)
+        data = question_bytes(question, message_id)
         try:
-            async with asyncio.timeout(self._deadline_s):
-                response = await self._query_udp(server.address, question, ident, data)
+            async with asyncio.timeout(self._timeout_s):
+                response = await self._query_udp(server.address, question, message_id, data)
                 if response is Rejected.TRUNCATED:
-                    response = await self._query_tcp(server.address, question, ident, data)
+                    response = await self._query_tcp(server.address, question, message_id, data)
         except TimeoutError:
             response = None
         except asyncio.CancelledError:
@@ -301,29 +309,29 @@ class Forwarder:
         return None
 
     async def _query_udp(
-        self, address: HostPort, question: Question, ident: int, data: bytes
+        self, address: HostPort, question: Question, message_id: int, data: bytes
     ) -> UpstreamResponse | Rejected:
         loop = asyncio.get_running_loop()
-        with _socket(address, socket.SOCK_DGRAM) as bound:
-            await loop.sock_connect(bound, (address.host, address.port))
-            await loop.sock_sendall(bound, data)
+        with _socket(address, socket.SOCK_DGRAM) as sock:
+            await loop.sock_connect(sock, (address.host, address.port))
+            await loop.sock_sendall(sock, data)
             for _ in range(MISMATCHES_MAX):
-                answer = await loop.sock_recv(bound, RECEIVED_BYTES_MAX)
-                response = accept(question, ident, answer, str(address.host))
+                answer = await loop.sock_recv(sock, RECEIVED_BYTES_MAX)
+                response = accept(question, message_id, answer, str(address.host))
                 if response is not Rejected.NOT_THE_ANSWER:
                     return response
                 self.counts.forged += 1
         return Rejected.NOT_THE_ANSWER
 
     async def _query_tcp(
-        self, address: HostPort, question: Question, ident: int, data: bytes
+        self, address: HostPort, question: Question, message_id: int, data: bytes
     ) -> UpstreamResponse | Rejected:
         loop = asyncio.get_running_loop()
-        with _socket(address, socket.SOCK_STREAM) as bound:
-            await loop.sock_connect(bound, (address.host, address.port))
-            await send_message(bound, data)
-            answer = await receive_message(bound, TCP_BYTES_MAX)
-            return accept(question, ident, answer, address.host)
+        with _socket(address, socket.SOCK_STREAM) as sock:
+            await loop.sock_connect(sock, (address.host, address.port))
+            await send_message(sock, data)
+            answer = await receive_message(sock, TCP_BYTES_MAX)
+            return accept(question, message_id, answer, address.host)
 
 
 def _is_retransmission(waiter: Waiter, other: Waiter) -> bool:

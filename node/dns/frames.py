@@ -21,7 +21,7 @@ from dray.model import Endpoint, EndpointView, Epoch, SlotKey
 __all__ = ["FRAME_BYTES_MAX", "Kind", "frame", "read_frame"]
 
 FRAME_BYTES_MAX: Final = 64 * 2**20  # of one message; some services of thousands of endpoints
-_LENGTH: Final = struct.Struct("!I")
+_LENGTH_PREFIX: Final = struct.Struct("!I")
 
 
 class Kind(enum.StrEnum):
@@ -53,27 +53,27 @@ def _make_reducer(kind: type) -> Callable[[Any], tuple[type, tuple[object, ...]]
     return lambda value: (kind, fields_of(value))
 
 
-_REDUCERS: Final[dict[type, Callable[[Any], tuple[type, tuple[object, ...]]]]] = {
+_PICKLE_REDUCERS: Final[dict[type, Callable[[Any], tuple[type, tuple[object, ...]]]]] = {
     kind: _make_reducer(kind) for kind in (EndpointView, Endpoint, SlotKey, Epoch)
 }
-"""Most messages are made of these; so they take a quarter of the time."""
+"""Most messages consist of these types; the reducers cut pickling time to a quarter."""
 
 
 def frame(kind: Kind, *arguments: object) -> bytes:
     """Return a message as it is sent."""
     written = io.BytesIO()
     pickler = pickle.Pickler(written, pickle.HIGHEST_PROTOCOL)
-    pickler.dispatch_table = _REDUCERS
+    pickler.dispatch_table = _PICKLE_REDUCERS
     pickler.dump((kind, *arguments))
     data = written.getvalue()
     assert len(data) <= FRAME_BYTES_MAX, f"a message of {len(data)} bytes"
-    return _LENGTH.pack(len(data)) + data
+    return _LENGTH_PREFIX.pack(len(data)) + data
 
 
 async def read_frame(reader: asyncio.StreamReader) -> tuple[Any, ...] | None:
-    """Return the kind and arguments of the next message; None: the connection has ended."""
+    """Return the kind and arguments of the next message, or None at EOF."""
     try:
-        (size,) = _LENGTH.unpack(await reader.readexactly(_LENGTH.size))
+        (size,) = _LENGTH_PREFIX.unpack(await reader.readexactly(_LENGTH_PREFIX.size))
         data = await reader.readexactly(size)
     except (asyncio.IncompleteReadError, ConnectionError):
         return None

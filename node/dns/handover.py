@@ -40,7 +40,7 @@ __all__ = [
 HANDOVER_TIMEOUT_S: Final = 5.0  # generous: the server answers queries in microseconds
 DESCRIPTORS_MAX: Final = 250  # that Linux sends at once (SCM_MAX_FD is 253)
 SUMMARY_BYTES_MAX: Final = 64 * 2**20
-_CREDENTIALS: Final = struct.Struct("3i")  # process, user, group
+_PEER_CREDENTIALS: Final = struct.Struct("3i")  # process, user, group
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,25 +133,25 @@ def hand_over(
     """Send the sockets and a data summary to the next daemon. Blocks for milliseconds."""
     connection.settimeout(HANDOVER_TIMEOUT_S)
     udp, tcp = ([sock.fileno() for sock in sockets] for sockets in (bound.udp, bound.tcp))
-    known = {
+    summary = {
         "udp": len(udp),
         "tcp": len(tcp),
         "services": [[service.project, service.service] for service in services],
         "clients": list(clients),
     }
-    sent = array.array("i", (*udp, *tcp)).tobytes()
-    connection.sendmsg([b"\n"], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, sent)])
-    connection.sendall(json.dumps(known).encode() + b"\n")
+    packed_fds = array.array("i", (*udp, *tcp)).tobytes()
+    connection.sendmsg([b"\n"], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, packed_fds)])
+    connection.sendall(json.dumps(summary).encode() + b"\n")
 
 
 # ---- the next daemon's side
 
 
 def find_predecessor(path: Path) -> Predecessor | None:
-    """Return the server that answers without its daemon, or None. Blocks.
+    """Return the orphaned server of a previous daemon, or None. Blocks.
 
-    A server that has a daemon closes the connection. One that does not answer is killed, since it
-    would keep the addresses from all others.
+    A server that still has its daemon closes the connection. An unresponsive one is killed, because
+    it would keep the addresses bound.
     """
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     connection.settimeout(HANDOVER_TIMEOUT_S)
@@ -189,21 +189,21 @@ def _receive_handover(connection: socket.socket) -> Predecessor | None:
     sockets = [socket.socket(fileno=number) for number in descriptors]
     try:
         with connection.makefile("rb") as file:
-            known: dict[str, Any] = json.loads(file.readline(SUMMARY_BYTES_MAX))
-        count = known["udp"]
-        services = frozenset(ServiceKey(*pair) for pair in known["services"])
+            summary: dict[str, Any] = json.loads(file.readline(SUMMARY_BYTES_MAX))
+        count = summary["udp"]
+        services = frozenset(ServiceKey(*pair) for pair in summary["services"])
     except (OSError, ValueError):
         for sock in sockets:
             sock.close()
         raise
     bound = BoundSockets(sockets[:count], sockets[count:])
-    return Predecessor(bound, services, frozenset(known["clients"]), connection)
+    return Predecessor(bound, services, frozenset(summary["clients"]), connection)
 
 
 def _kill_peer(connection: socket.socket) -> None:
     """Kill the process that listens at the other end, and wait until it is gone."""
-    option = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-    process_id, _, _ = _CREDENTIALS.unpack(option)
+    option = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER_CREDENTIALS.size)
+    process_id, _, _ = _PEER_CREDENTIALS.unpack(option)
     if process_id > 1:
         with contextlib.suppress(ProcessLookupError):
             process = os.pidfd_open(process_id)

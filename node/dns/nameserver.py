@@ -82,22 +82,22 @@ class DnsServer:
         self._config = config
         self._clock = clock
         self.rng = rng
-        self._id_rng = id_rng
+        self._query_id_rng = id_rng
         self.zone = Zone(config.zone)
         self.counts = ServerCounts()
         self.forwarder: Forwarder | None = None
         self._cache = ResponseCache()
-        self._rates = ClientRateLimiter(rate_per_s=config.rates[0], burst=config.rates[1])
-        self._ranges = [ipaddress.ip_network(text) for text in config.client_ranges if text]
+        self._rate_limiter = ClientRateLimiter(rate_per_s=config.rates[0], burst=config.rates[1])
+        self._client_cidrs = [ipaddress.ip_network(text) for text in config.client_ranges if text]
         self._configured_clients: dict[str, DnsClient] = {}
-        self._clients: dict[str, DnsClient] = {}
+        self._clients_by_address: dict[str, DnsClient] = {}
         self._tables: dict[str, ResponseTable] = {}
-        self._packed_tables: dict[bytes, ResponseTable] = {}
+        self._response_tables_by_packed_ip: dict[bytes, ResponseTable] = {}
         self._batch = DatagramBatch.make()
         self._is_batching = False  # the last read found enough datagrams for a batch
         self._sockets = BoundSockets()
-        self._connections: Counter[str] = Counter()
-        self._accepting: list[asyncio.Task[None]] = []
+        self._tcp_connection_counts: Counter[str] = Counter()
+        self._accept_tasks: list[asyncio.Task[None]] = []
         self._prefetch_queue: deque[tuple[DnsClient, bytes]] = deque(maxlen=PREFETCH_QUEUE_MAX)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._refresh_clients()
@@ -111,13 +111,13 @@ class DnsServer:
     def take(self, view: FactView, services: tuple[ServiceKey, ...]) -> None:
         """Answer from a newer view of some services from now on; see `Zone.take`."""
         change = self.zone.take(view, services)
-        asked = self._cache.forget(change.keys)
+        invalidated = self._cache.forget(change.keys)
         if change.are_clients_changed:
             self._refresh_clients()
-        if asked and self._loop is not None:
+        if invalidated and self._loop is not None:
             if not self._prefetch_queue:
                 self._schedule_prefetch(self._loop)
-            self._prefetch_queue.extend(asked)
+            self._prefetch_queue.extend(invalidated)
 
     def _schedule_prefetch(self, loop: asyncio.AbstractEventLoop) -> None:
         """Schedule the next prefetch after the waiting queries; see `pause`."""
@@ -179,14 +179,16 @@ class DnsServer:
             self._sockets = bound or bind_all(config.listen, config.sockets_per_address)
             deadline_s = self._config.upstream_deadline_s
             async with asyncio.TaskGroup() as group:
-                self.forwarder = Forwarder(group, self._clock, self._id_rng, deadline_s)
+                self.forwarder = Forwarder(group, self._clock, self._query_id_rng, deadline_s)
                 for udp_socket in self._sockets.udp:
                     is_batched = self._batch is not None and udp_socket.family == socket.AF_INET
                     loop.add_reader(
                         udp_socket, self._drain if is_batched else self._drain_singly, udp_socket
                     )
-                accepting = [self._accept(listener, group) for listener in self._sockets.tcp]
-                self._accepting = [group.create_task(coroutine) for coroutine in accepting]
+                accepting = [
+                    self._accept_tcp_connections(listener, group) for listener in self._sockets.tcp
+                ]
+                self._accept_tasks = [group.create_task(coroutine) for coroutine in accepting]
                 on_ready()
                 while True:
                     await sleep_in_step(self._clock, TICK_S)
@@ -201,30 +203,38 @@ class DnsServer:
             self._sockets = BoundSockets()
 
     async def finish(self) -> None:
-        """Stop taking queries; return once those that were taken are answered. `run` has to go on.
+        """Stop accepting queries, and return once the accepted ones are answered.
 
-        For a server whose sockets another one reads as well.
+        For a server that shares its sockets with a successor. `run` must keep running meanwhile.
         """
         loop = asyncio.get_running_loop()
-        for each in self._sockets.udp:
-            loop.remove_reader(each)
-        for task in self._accepting:
+        for udp_socket in self._sockets.udp:
+            loop.remove_reader(udp_socket)
+        for task in self._accept_tasks:
             task.cancel()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_TIMEOUT_S):
-                while self._connections or (self.forwarder and self.forwarder.has_pending_queries):
+                while self._tcp_connection_counts or (
+                    self.forwarder and self.forwarder.has_pending_queries
+                ):
                     await self._clock.sleep(DRAIN_POLL_INTERVAL_S)
 
     def _refresh_clients(self) -> None:
         """Update which client is at which address; drop the answers of clients that are gone."""
-        machine = {address.host: HOST_CLIENT for address in self._config.listen}
-        self._clients = {**machine, **self.zone.local_clients(), **self._configured_clients}
-        # By identity: hundreds of containers, few askers, and hashing one is most of the work.
-        askers = {id(asker): asker for asker in self._clients.values()}
+        host_clients = {address.host: HOST_CLIENT for address in self._config.listen}
+        self._clients_by_address = {
+            **host_clients,
+            **self.zone.local_clients(),
+            **self._configured_clients,
+        }
+        # Keyed by id(): hundreds of containers share few identities, and hashing those is slow.
+        askers = {id(asker): asker for asker in self._clients_by_address.values()}
         self._cache.retain(askers.values())
         ready = {identity: self._cache.ready(asker) for identity, asker in askers.items()}
-        self._tables = {address: ready[id(asker)] for address, asker in self._clients.items()}
-        self._packed_tables = {
+        self._tables = {
+            address: ready[id(asker)] for address, asker in self._clients_by_address.items()
+        }
+        self._response_tables_by_packed_ip = {
             socket.inet_aton(address): table
             for address, table in self._tables.items()
             if ":" not in address
@@ -232,65 +242,73 @@ class DnsServer:
 
     def identify_client(self, client: str) -> DnsClient | None:
         """Return the client identity of an address, or None if it may not query."""
-        asker = self._clients.get(client)
+        asker = self._clients_by_address.get(client)
         if asker is not None:
             return asker
         address = ipaddress.ip_address(client.partition("%")[0])
         if address.is_loopback:
             return HOST_CLIENT
-        return UNKNOWN_CLIENT if any(address in network for network in self._ranges) else None
+        return UNKNOWN_CLIENT if any(address in network for network in self._client_cidrs) else None
 
     # ---- UDP
 
-    def _drain(self, bound: socket.socket) -> None:
-        """Answer what has arrived at an IPv4 socket; the path of nearly every query.
+    def _drain(self, udp_socket: socket.socket) -> None:
+        """Answer the queries waiting at an IPv4 socket. Nearly every query takes this path.
 
-        A few datagrams cost less one by one, many by `DatagramBatch`: as many as last time are
-        expected.
+        A few datagrams are cheaper one at a time, and many with `DatagramBatch`. The choice assumes
+        as many as in the last call.
         """
         assert self._batch is not None, "it is asked before"
-        drain, left = self._batch.drain, DATAGRAMS_MAX
+        drain, remaining = self._batch.drain, DATAGRAMS_MAX
         if not self._is_batching:
-            left -= self._drain_singly(bound, UNBATCHED_MAX)
-            if left > DATAGRAMS_MAX - UNBATCHED_MAX:
+            remaining -= self._drain_singly(udp_socket, UNBATCHED_MAX)
+            if remaining > DATAGRAMS_MAX - UNBATCHED_MAX:
                 return
-        while left > 0:
-            received = drain(bound, self._packed_tables, self._answer_udp, self.counts, left)
-            left -= received
+        while remaining > 0:
+            received = drain(
+                udp_socket,
+                self._response_tables_by_packed_ip,
+                self._answer_udp_cache_miss,
+                self.counts,
+                remaining,
+            )
+            remaining -= received
             if received <= 1:  # a sequential client has not sent its next query yet
                 break
-        self._is_batching = DATAGRAMS_MAX - left >= UNBATCHED_MAX
+        self._is_batching = DATAGRAMS_MAX - remaining >= UNBATCHED_MAX
 
-    def _drain_singly(self, bound: socket.socket, most: int = DATAGRAMS_MAX) -> int:
-        """Answer up to `most` datagrams, each by two calls of the kernel; return how many."""
+    def _drain_singly(self, udp_socket: socket.socket, max_datagrams: int = DATAGRAMS_MAX) -> int:
+        """Answer up to `max_datagrams`, with two system calls each; return how many."""
         tables = self._tables
         received = ready = 0
-        while received < most:
+        while received < max_datagrams:
             try:
-                data, source = bound.recvfrom(QUERY_BYTES_MAX)
+                data, source = udp_socket.recvfrom(QUERY_BYTES_MAX)
             except OSError:  # nothing more
                 break
             received += 1
             table = tables.get(source[0])
             answer = table.get(data[2:]) if table is not None else None
             if answer is None:
-                self._answer_udp(bound, data, source)
+                self._answer_udp_cache_miss(udp_socket, data, source)
                 continue
             ready += 1
             try:
-                bound.sendto(data[:2] + next(answer), source)
+                udp_socket.sendto(data[:2] + next(answer), source)
             except OSError:  # the buffer is full, or the client is gone
                 self.counts.unsent += 1
         self.counts.received += received
         self.counts.ready += ready
         return received
 
-    def _answer_udp(self, bound: socket.socket, data: bytes, source: tuple[str, int]) -> None:
+    def _answer_udp_cache_miss(
+        self, udp_socket: socket.socket, data: bytes, source: tuple[str, int]
+    ) -> None:
         """Answer a datagram that missed the cache."""
 
         def reply(answer: bytes) -> None:
             try:
-                bound.sendto(answer, source)
+                udp_socket.sendto(answer, source)
             except OSError:
                 self.counts.unsent += 1
 
@@ -303,7 +321,9 @@ class DnsServer:
 
     # ---- TCP
 
-    async def _accept(self, listener: socket.socket, group: asyncio.TaskGroup) -> None:
+    async def _accept_tcp_connections(
+        self, listener: socket.socket, group: asyncio.TaskGroup
+    ) -> None:
         loop = asyncio.get_running_loop()
         while True:
             try:
@@ -312,12 +332,12 @@ class DnsServer:
                 await self._clock.sleep(ACCEPT_PAUSE_S)
                 continue
             client = source[0]
-            is_full = self._connections.total() >= TCP_CONNECTIONS_MAX
-            if is_full or self._connections[client] >= TCP_CONNECTIONS_PER_CLIENT_MAX:
+            is_full = self._tcp_connection_counts.total() >= TCP_CONNECTIONS_MAX
+            if is_full or self._tcp_connection_counts[client] >= TCP_CONNECTIONS_PER_CLIENT_MAX:
                 self.counts.limited += 1
                 connection.close()
                 continue
-            self._connections[client] += 1
+            self._tcp_connection_counts[client] += 1
             group.create_task(self._serve_tcp(connection, client))
 
     async def _serve_tcp(self, connection: socket.socket, client: str) -> None:
@@ -334,9 +354,9 @@ class DnsServer:
                             return
                         await send_message(connection, answer)
         finally:
-            self._connections[client] -= 1
-            if not self._connections[client]:
-                del self._connections[client]
+            self._tcp_connection_counts[client] -= 1
+            if not self._tcp_connection_counts[client]:
+                del self._tcp_connection_counts[client]
 
     async def _answer_tcp(self, data: bytes, client: str) -> bytes | None:
         result = self.resolve(data, client, TCP_BYTES_MAX)
@@ -367,14 +387,18 @@ class DnsServer:
         query = parse_query(data)
         if isinstance(query, Malformed):
             self.counts.malformed += 1
-            return query.answer if self._rates.allows(client, self._clock.monotonic_s()) else None
+            return (
+                query.answer
+                if self._rate_limiter.allows(client, self._clock.monotonic_s())
+                else None
+            )
         if is_loop_probe(query.labels) and self.forwarder is not None:
             self.forwarder.note_probe(query.labels)
         asker = self.identify_client(client)
         if asker is None:
             self.counts.strangers += 1
             return error_answer(data, RCode.REFUSED)
-        if not self._rates.allows(client, self._clock.monotonic_s()):
+        if not self._rate_limiter.allows(client, self._clock.monotonic_s()):
             self.counts.limited += 1
             return None
         limit = size_bytes_max or limit_bytes(query)
@@ -382,10 +406,10 @@ class DnsServer:
         if isinstance(result, Forward):
             self.counts.forwarded += 1
             assert self.forwarder is not None, "queries are read while it runs"
-            known = self.forwarder.kept(query, limit)
-            if known is None:
-                return Waiter(client, query, limit, _no_reply)
-            result = Answer((known,), result.keys, is_brief=True, is_reusable=query.is_reusable)
+            cached = self.forwarder.kept(query, limit)
+            if cached is None:
+                return Waiter(client, query, limit, _discard_response)
+            result = Answer((cached,), result.keys, is_brief=True, is_reusable=query.is_reusable)
         else:
             self.counts.resolved += 1
             if asker is UNKNOWN_CLIENT and strip_zone_suffix(query.labels) is not None:
@@ -405,5 +429,5 @@ async def pause() -> None:
     await asyncio.sleep(0)
 
 
-def _no_reply(_: bytes) -> None:
+def _discard_response(_: bytes) -> None:
     """Do nothing: a placeholder until the transport supplies the real reply function."""

@@ -15,9 +15,7 @@ from typing import Final
 __all__ = ["CPU_CHECK_INTERVAL_S", "PriorityPolicy", "apply"]
 
 CPU_CHECK_INTERVAL_S: Final = 0.2  # between checks of the CPU usage
-REALTIME_CPU_SHARE_MAX: Final = (
-    0.3  # of one processor, the most for the real-time class: 20,000 queries a second
-)
+REALTIME_CPU_SHARE_MAX: Final = 0.3  # of one CPU, or about 20,000 queries per second
 COOLDOWN_S: Final = 3.0  # time below that share before returning to real-time
 NICENESS: Final = -10
 
@@ -28,7 +26,7 @@ class PriorityPolicy:
     def __init__(self) -> None:
         """Start in the real-time class."""
         self.is_urgent = True
-        self._calm_s = 0.0
+        self._low_usage_duration_s = 0.0
 
     def note(self, used_s: float, passed_s: float) -> bool:
         """Note the processor time used; return whether `is_urgent` has changed.
@@ -37,14 +35,14 @@ class PriorityPolicy:
             used_s: Processor time since the last call.
             passed_s: Time since then, > 0.
         """
-        was_urgent = self.is_urgent
+        was_realtime = self.is_urgent
         if used_s > REALTIME_CPU_SHARE_MAX * passed_s:
-            self._calm_s = 0.0
+            self._low_usage_duration_s = 0.0
             self.is_urgent = False
         else:
-            self._calm_s += passed_s
-            self.is_urgent = was_urgent or self._calm_s >= COOLDOWN_S
-        return self.is_urgent is not was_urgent
+            self._low_usage_duration_s += passed_s
+            self.is_urgent = was_realtime or self._low_usage_duration_s >= COOLDOWN_S
+        return self.is_urgent is not was_realtime
 
 
 def apply(*, is_urgent: bool) -> None:

@@ -46,13 +46,13 @@ async def server_process(
             "staying": None if staying is None else [str(staying.place), str(staying.clients)],
         }
         command = (sys.executable, "-P", "-m", "dray.node.dns.child", json.dumps(arguments))
-        passed = (server_end.fileno(), *arguments["udp"], *arguments["tcp"])  # type: ignore[misc]
+        inherited_fds = (server_end.fileno(), *arguments["udp"], *arguments["tcp"])  # type: ignore[misc]
         if staying is not None:
-            await _start_detached(command, passed)
+            await _start_detached(command, inherited_fds)
             server_end.close()
             yield None, daemon_end
             return
-        process = await _start(command, passed)
+        process = await _start_process(command, inherited_fds)
         server_end.close()
         try:
             yield process, daemon_end
@@ -62,22 +62,24 @@ async def server_process(
             await process.wait()
 
 
-async def _start_detached(command: tuple[str, ...], passed: tuple[int, ...]) -> None:
+async def _start_detached(command: tuple[str, ...], inherited_fds: tuple[int, ...]) -> None:
     """Start a server that goes into the background, and wait until it has."""
-    outside = await asyncio.to_thread(
+    scoped_command = await asyncio.to_thread(
         wrap_in_systemd_scope, command, "dray-names", SCOPE_DESCRIPTION
     )
-    for candidate in dict.fromkeys((outside, command)):  # in the unit where systemd refuses
-        process = await _start(candidate, passed)
+    for candidate in dict.fromkeys((scoped_command, command)):  # unscoped if systemd refuses
+        process = await _start_process(candidate, inherited_fds)
         if await process.wait() == 0:
             return
     raise Unavailable(f"the name server does not start: status {process.returncode}")
 
 
-async def _start(command: tuple[str, ...], passed: tuple[int, ...]) -> asyncio.subprocess.Process:
+async def _start_process(
+    command: tuple[str, ...], inherited_fds: tuple[int, ...]
+) -> asyncio.subprocess.Process:
     try:
         return await asyncio.create_subprocess_exec(
-            *command, stdin=asyncio.subprocess.DEVNULL, pass_fds=passed
+            *command, stdin=asyncio.subprocess.DEVNULL, pass_fds=inherited_fds
         )
     except OSError as error:
         raise Unavailable(f"the name server does not start: {error.strerror}") from error

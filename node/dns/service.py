@@ -78,22 +78,22 @@ class NodeDns:
             staying: Lets the server answer on when `run` or the whole process ends; None: it ends.
         """
         self._config = config
-        self._source = source
+        self._view_source = source
         self._clock = clock
         self._log = log
-        self._resolv_conf = resolv_conf
-        self._staying = staying
-        self._predecessor: Predecessor | None = None
-        self._no_predecessor = asyncio.Event()
+        self._resolv_conf_path = resolv_conf
+        self._handover_paths = staying
+        self._previous_server: Predecessor | None = None
+        self._handover_done = asyncio.Event()
         self._clients: dict[str, DnsClient] = {}
         self._faults: dict[str, Fault] = {}
         self._counts = ServerCounts()
         self._upstreams: list[str] | None = None
-        self._bound: BoundSockets | None = None
-        self._to_server: asyncio.StreamWriter | None = None
+        self._bound_sockets: BoundSockets | None = None
+        self._server_writer: asyncio.StreamWriter | None = None
         self._is_ready = False
-        self._numbers = itertools.count(1)
-        self._questions: dict[int, asyncio.Future[DnsAnswer]] = {}
+        self._request_ids = itertools.count(1)
+        self._pending_explains: dict[int, asyncio.Future[DnsAnswer]] = {}
         self.process_id: int | None = None
 
     # ---- what the agent calls
@@ -109,14 +109,14 @@ class NodeDns:
         """
         assert len(clients) <= CLIENTS_MAX, f"more than {CLIENTS_MAX} clients"
         self._clients = dict(clients)
-        if self._to_server is not None:
-            self._to_server.write(frame(Kind.CLIENTS, self._clients))
+        if self._server_writer is not None:
+            self._server_writer.write(frame(Kind.CLIENTS, self._clients))
 
     async def wait_for_handover(self) -> None:
         """Wait until a previous daemon's server is replaced: it fails queries of new containers."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(HANDOVER_TIMEOUT_S):
-                await self._no_predecessor.wait()
+                await self._handover_done.wait()
 
     async def explain(self, query: DnsQuery) -> DnsAnswer:
         """Return the server's response to a query, and the reasons for it.
@@ -126,20 +126,20 @@ class NodeDns:
             InvalidRequest: The query cannot be asked.
             Unavailable: It ended meanwhile, or too many ask.
         """
-        if self._to_server is None or not self._is_ready:
+        if self._server_writer is None or not self._is_ready:
             raise FailedPrecondition(
                 "the node's name server does not run", hint="`dray node doctor` says why"
             )
-        if len(self._questions) >= QUESTIONS_MAX:
+        if len(self._pending_explains) >= QUESTIONS_MAX:
             raise Unavailable(f"{QUESTIONS_MAX} other queries are waiting: try again")
-        number = next(self._numbers)
-        answered: asyncio.Future[DnsAnswer] = asyncio.get_running_loop().create_future()
-        self._questions[number] = answered
-        self._to_server.write(frame(Kind.EXPLAIN, number, query))
+        request_id = next(self._request_ids)
+        result: asyncio.Future[DnsAnswer] = asyncio.get_running_loop().create_future()
+        self._pending_explains[request_id] = result
+        self._server_writer.write(frame(Kind.EXPLAIN, request_id, query))
         try:
-            return await answered
+            return await result
         finally:
-            self._questions.pop(number, None)
+            self._pending_explains.pop(request_id, None)
 
     def problems(self) -> tuple[Fault, ...]:
         """Return the faults that the server reported, such as unusable upstream servers."""
@@ -151,127 +151,131 @@ class NodeDns:
 
     def addresses(self) -> tuple[HostPort, ...]:
         """Return where it listens; empty while it does not."""
-        return self._bound.addresses() if self._bound is not None and self._is_ready else ()
+        return (
+            self._bound_sockets.addresses()
+            if self._bound_sockets is not None and self._is_ready
+            else ()
+        )
 
     async def run(self) -> None:
-        """Run the server until this is cancelled; one that ends is started again.
+        """Run the server until cancelled, restarting it when it exits.
 
         Raises:
-            Unavailable: An address to listen on is taken, or no process can be started.
+            Unavailable: A listen address is in use, or the process cannot be started.
         """
         bound = await self._sockets()
-        self._bound = bound
-        pause_s = RESTART_BACKOFF_S
+        self._bound_sockets = bound
+        backoff_s = RESTART_BACKOFF_S
         try:
             while True:
                 started_s = self._clock.monotonic_s()
-                status = await self._run_one(bound)
+                status = await self._run_server_process(bound)
                 was_stable = self._clock.monotonic_s() - started_s >= BACKOFF_RESET_AFTER_S
-                pause_s = (
-                    RESTART_BACKOFF_S if was_stable else min(2 * pause_s, RESTART_BACKOFF_MAX_S)
+                backoff_s = (
+                    RESTART_BACKOFF_S if was_stable else min(2 * backoff_s, RESTART_BACKOFF_MAX_S)
                 )
                 self._log.warning("name server has ended", status=status)
-                await self._clock.sleep(pause_s)
+                await self._clock.sleep(backoff_s)
         finally:
-            self._release_predecessor()
+            self._release_previous_server()
             bound.close()
-            self._bound = None
+            self._bound_sockets = None
 
     async def _sockets(self) -> BoundSockets:
         """Return the sockets of the previous daemon's server if it still runs, else new ones."""
         listen = self._config.listen
-        if self._staying is not None:
-            before = await asyncio.to_thread(find_predecessor, self._staying.place)
-            if before is not None and {*listen} == {*before.bound.addresses()}:
+        if self._handover_paths is not None:
+            previous = await asyncio.to_thread(find_predecessor, self._handover_paths.place)
+            if previous is not None and {*listen} == {*previous.bound.addresses()}:
                 self._log.info("the last daemon's name server goes on until there is a new one")
-                self._predecessor = before
-                self._no_predecessor.clear()
-                return before.bound
-            if before is not None:
-                before.bound.close()
-                before.close()
-        self._no_predecessor.set()
+                self._previous_server = previous
+                self._handover_done.clear()
+                return previous.bound
+            if previous is not None:
+                previous.bound.close()
+                previous.close()
+        self._handover_done.set()
         return bind_all(listen, self._config.sockets_per_address)
 
-    def _release_predecessor(self) -> None:
-        if self._predecessor is not None:
-            self._predecessor.close()
-            self._predecessor = None
-        self._no_predecessor.set()
+    def _release_previous_server(self) -> None:
+        if self._previous_server is not None:
+            self._previous_server.close()
+            self._previous_server = None
+        self._handover_done.set()
 
     # ---- one process
 
-    async def _run_one(self, bound: BoundSockets) -> int | None:
-        """Run a server's process to its end; return its status, where it is known."""
-        async with server_process(bound, self._staying) as (process, control_socket):
+    async def _run_server_process(self, bound: BoundSockets) -> int | None:
+        """Run one server process until it exits; return its exit status if known."""
+        async with server_process(bound, self._handover_paths) as (process, control_socket):
             reader, writer = await asyncio.open_unix_connection(
                 sock=control_socket, limit=READ_BYTES_MAX
             )
             tasks = [
-                asyncio.create_task(self._feed(writer), name="dns views"),
-                asyncio.create_task(self._listen(reader), name="dns server"),
+                asyncio.create_task(self._stream_state_to_server(writer), name="dns views"),
+                asyncio.create_task(self._read_server_messages(reader), name="dns server"),
             ]
-            ended = [] if process is None else [asyncio.create_task(process.wait())]
+            exit_waiters = [] if process is None else [asyncio.create_task(process.wait())]
             try:
-                await asyncio.wait({*ended, *tasks}, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait({*exit_waiters, *tasks}, return_when=asyncio.FIRST_COMPLETED)
             finally:
-                self._forget_server()
+                self._reset_server_state()
                 writer.close()  # it then exits, or continues as an orphan
-                for task in (*ended, *tasks):
+                for task in (*exit_waiters, *tasks):
                     task.cancel()
-                await asyncio.wait({*ended, *tasks})
+                await asyncio.wait({*exit_waiters, *tasks})
         for task in tasks:
-            _raise_bug(task)
+            _reraise_unexpected_error(task)
         return None if process is None else process.returncode
 
-    def _forget_server(self) -> None:
-        self._to_server = self.process_id = None
+    def _reset_server_state(self) -> None:
+        self._server_writer = self.process_id = None
         self._is_ready = False
-        for pending in self._questions.values():
+        for pending in self._pending_explains.values():
             if not pending.done():
                 pending.set_exception(Unavailable("the node's name server has stopped: try again"))
 
     # ---- to the server
 
-    async def _feed(self, writer: asyncio.StreamWriter) -> None:
+    async def _stream_state_to_server(self, writer: asyncio.StreamWriter) -> None:
         """Send the full state to a new server, then the changes."""
-        writer.write(frame(Kind.CONFIG, self._config, self._resolv_conf))
-        if self._predecessor is not None:
-            await self._wait_until_caught_up(self._predecessor)
-        view = self._source.view()
+        writer.write(frame(Kind.CONFIG, self._config, self._resolv_conf_path))
+        if self._previous_server is not None:
+            await self._wait_until_caught_up(self._previous_server)
+        view = self._view_source.view()
         members = members_of(view)
         writer.write(frame(Kind.MEMBERS, members))
         sent = DeltaEncoder()
         await self._send_services(writer, view, sorted(view.services()), sent)
         writer.write(frame(Kind.CLIENTS, self._clients))
         writer.write(frame(Kind.START))
-        self._to_server = writer
+        self._server_writer = writer
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._feed_services(writer, view, sent))
-            group.create_task(self._feed_members(writer, members))
+            group.create_task(self._stream_service_updates(writer, view, sent))
+            group.create_task(self._stream_member_updates(writer, members))
 
-    async def _wait_until_caught_up(self, before: Predecessor) -> None:
+    async def _wait_until_caught_up(self, previous: Predecessor) -> None:
         """Wait until gossip and the agent know as much as the old server, or until a timeout."""
         ends_at_s = self._clock.monotonic_s() + CATCH_UP_TIMEOUT_S
-        services = set(before.services)
+        services = set(previous.services)
         while self._clock.monotonic_s() < ends_at_s:
-            view = self._source.view()
+            view = self._view_source.view()
             services = {service for service in services if not view.endpoints(service)}
-            if not services and before.clients <= self._clients.keys():
+            if not services and previous.clients <= self._clients.keys():
                 return
             await self._clock.sleep(CATCH_UP_POLL_INTERVAL_S)
 
-    async def _feed_services(
+    async def _stream_service_updates(
         self, writer: asyncio.StreamWriter, view: FactView, sent: DeltaEncoder
     ) -> None:
         while True:
-            newer = await self._source.wait_view(view.sequence)
+            newer = await self._view_source.wait_view(view.sequence)
             changed = newer.changed_since(view.sequence)
             view, begin_s = newer, self._clock.monotonic_s()
             services = sent.services().union(view.services()) if changed is None else changed
             await self._send_services(writer, view, sorted(services), sent)
-            took_s = self._clock.monotonic_s() - begin_s
-            await self._clock.sleep(min(took_s / FEED_SHARE_MAX, FEED_PAUSE_MAX_S))
+            elapsed_s = self._clock.monotonic_s() - begin_s
+            await self._clock.sleep(min(elapsed_s / FEED_SHARE_MAX, FEED_PAUSE_MAX_S))
 
     async def _send_services(
         self,
@@ -289,10 +293,12 @@ class NodeDns:
             await writer.drain()
             await asyncio.sleep(0)
 
-    async def _feed_members(self, writer: asyncio.StreamWriter, sent: tuple[Member, ...]) -> None:
+    async def _stream_member_updates(
+        self, writer: asyncio.StreamWriter, sent: tuple[Member, ...]
+    ) -> None:
         while True:
             await sleep_in_step(self._clock, MEMBERS_INTERVAL_S)
-            members = members_of(self._source.view())
+            members = members_of(self._view_source.view())
             if members != sent:
                 writer.write(frame(Kind.MEMBERS, members))
                 await writer.drain()
@@ -300,14 +306,14 @@ class NodeDns:
 
     # ---- from the server
 
-    async def _listen(self, reader: asyncio.StreamReader) -> None:
+    async def _read_server_messages(self, reader: asyncio.StreamReader) -> None:
         while (message := await read_frame(reader)) is not None:
             kind, *arguments = message
             if kind == Kind.READY:
                 self._is_ready = True
                 (self.process_id,) = arguments
                 self._log.info("names are answered", process=self.process_id)
-                self._release_predecessor()
+                self._release_previous_server()
             elif kind == Kind.STATUS:
                 self._on_status(*arguments)
             elif kind == Kind.EXPLAINED:
@@ -318,28 +324,28 @@ class NodeDns:
         if servers != self._upstreams:
             self._upstreams = servers
             self._log.info("name servers of the machine", servers=servers)
-        before = self._faults
+        previous = self._faults
         now_s = self._clock.unix_s()
         self._faults = {
-            subject: before.get(subject) or Fault(FaultKind.NETWORK_BROKEN, now_s, message)
+            subject: previous.get(subject) or Fault(FaultKind.NETWORK_BROKEN, now_s, message)
             for subject, message in faults.items()
         }
-        for subject in faults.keys() - before.keys():
+        for subject in faults.keys() - previous.keys():
             self._log.warning("name server has a fault", fault=faults[subject])
 
     def _on_explanation(
-        self, number: int, explanation: DnsAnswer | None, message: str = "", hint: str = ""
+        self, request_id: int, explanation: DnsAnswer | None, message: str = "", hint: str = ""
     ) -> None:
-        answered = self._questions.get(number)
-        if answered is None or answered.done():
+        result = self._pending_explains.get(request_id)
+        if result is None or result.done():
             return
         if explanation is None:
-            answered.set_exception(InvalidRequest(message, hint=hint))
+            result.set_exception(InvalidRequest(message, hint=hint))
         else:
-            answered.set_result(explanation)
+            result.set_result(explanation)
 
 
-def _raise_bug(task: asyncio.Task[None]) -> None:
+def _reraise_unexpected_error(task: asyncio.Task[None]) -> None:
     """Re-raise a task's exception, unless it is a connection error from the server's exit."""
     error = None if task.cancelled() else task.exception()
     while isinstance(error, BaseExceptionGroup):

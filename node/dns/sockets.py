@@ -35,15 +35,17 @@ _IP_FREEBIND: Final = 15  # <linux/in.h>: the bridge that has the address may co
 _IPV6_FREEBIND: Final = 78  # <linux/in6.h>
 _SO_ATTACH_REUSEPORT_CBPF: Final = 51  # <asm-generic/socket.h>
 # <linux/filter.h>: load a word of the network header, take it modulo, return it.
-_LOAD_WORD: Final = 0x20
-_MODULO: Final = 0x94
-_MULTIPLY: Final = 0x24
-_SHIFT_RIGHT: Final = 0x74
-_RETURN_A: Final = 0x16
-_NETWORK_HEADER: Final = 0xFFF0_0000  # SKF_NET_OFF
-_SOURCE_IPV4: Final = 12
-_SOURCE_IPV6_END: Final = 20  # the last four of its 16 bytes
-_HASH: Final = 0x9E37_79B1  # spreads neighbouring addresses (Knuth's multiplicative hashing)
+_BPF_LOAD_WORD: Final = 0x20
+_BPF_MODULO: Final = 0x94
+_BPF_MULTIPLY: Final = 0x24
+_BPF_SHIFT_RIGHT: Final = 0x74
+_BPF_RETURN_A: Final = 0x16
+_NETWORK_HEADER_OFFSET: Final = 0xFFF0_0000  # SKF_NET_OFF
+_IPV4_SOURCE_OFFSET: Final = 12
+_IPV6_SOURCE_LAST_WORD_OFFSET: Final = 20  # the last four of its 16 bytes
+_HASH_MULTIPLIER: Final = (
+    0x9E37_79B1  # spreads neighbouring addresses (Knuth's multiplicative hashing)
+)
 
 
 @dataclass(slots=True)
@@ -73,7 +75,7 @@ def bind_all(listen: Iterable[HostPort], per_address: int = SOCKETS_PER_ADDRESS)
     sockets = BoundSockets()
     try:
         for address in listen:
-            # TCP first: UDP ports can be shared, so that a second daemon would take queries away.
+            # TCP first: UDP ports are shareable, so a second daemon would steal queries.
             listener = tcp_listener(address)
             sockets.tcp.append(listener)
             bound = HostPort(address.host, listener.getsockname()[1])
@@ -93,7 +95,7 @@ def udp_sockets(address: HostPort, count: int = SOCKETS_PER_ADDRESS) -> list[soc
     sockets: list[socket.socket] = []
     try:
         for _ in range(count):
-            bound = _socket(address, socket.SOCK_DGRAM)
+            bound = _create_socket(address, socket.SOCK_DGRAM)
             sockets.append(bound)
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
@@ -101,7 +103,7 @@ def udp_sockets(address: HostPort, count: int = SOCKETS_PER_ADDRESS) -> list[soc
             port = sockets[0].getsockname()[1] if len(sockets) > 1 else address.port
             bound.bind((address.host, port))
         if count > 1:
-            _spread_by_client(sockets[0], count)
+            _attach_reuseport_filter(sockets[0], count)
     except OSError as error:
         for sock in sockets:
             sock.close()
@@ -115,7 +117,7 @@ def tcp_listener(address: HostPort) -> socket.socket:
     Raises:
         Unavailable: The address is taken or not allowed.
     """
-    bound = _socket(address, socket.SOCK_STREAM)
+    bound = _create_socket(address, socket.SOCK_STREAM)
     try:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         bound.bind((address.host, address.port))
@@ -126,7 +128,7 @@ def tcp_listener(address: HostPort) -> socket.socket:
     return bound
 
 
-def _socket(address: HostPort, kind: socket.SocketKind) -> socket.socket:
+def _create_socket(address: HostPort, kind: socket.SocketKind) -> socket.socket:
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
     sock = socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     if family == socket.AF_INET6:
@@ -137,20 +139,24 @@ def _socket(address: HostPort, kind: socket.SocketKind) -> socket.socket:
     return sock
 
 
-def _spread_by_client(bound: socket.socket, count: int) -> None:
+def _attach_reuseport_filter(bound: socket.socket, count: int) -> None:
     """Let the kernel choose among the sockets of a port by the client's address."""
     is_v6 = bound.family == socket.AF_INET6
-    at = _NETWORK_HEADER + (_SOURCE_IPV6_END if is_v6 else _SOURCE_IPV4)
-    steps = (
-        (_LOAD_WORD, at),
-        (_MULTIPLY, _HASH),
-        (_SHIFT_RIGHT, 16),
-        (_MODULO, count),
-        (_RETURN_A, 0),
+    offset = _NETWORK_HEADER_OFFSET + (
+        _IPV6_SOURCE_LAST_WORD_OFFSET if is_v6 else _IPV4_SOURCE_OFFSET
     )
-    code = b"".join(struct.pack("HBBI", operation, 0, 0, value) for operation, value in steps)
+    instructions = (
+        (_BPF_LOAD_WORD, offset),
+        (_BPF_MULTIPLY, _HASH_MULTIPLIER),
+        (_BPF_SHIFT_RIGHT, 16),
+        (_BPF_MODULO, count),
+        (_BPF_RETURN_A, 0),
+    )
+    code = b"".join(
+        struct.pack("HBBI", operation, 0, 0, value) for operation, value in instructions
+    )
     buffer = ctypes.create_string_buffer(code)
-    program = struct.pack("HL", len(steps), ctypes.addressof(buffer))
+    program = struct.pack("HL", len(instructions), ctypes.addressof(buffer))
     bound.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_REUSEPORT_CBPF, program)
 
 

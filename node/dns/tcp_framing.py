@@ -9,7 +9,7 @@ from typing import Final
 
 __all__ = ["receive_message", "send_message"]
 
-_LENGTH: Final = struct.Struct("!H")
+_LENGTH_PREFIX: Final = struct.Struct("!H")
 
 
 async def receive_message(connection: socket.socket, size_bytes_max: int) -> bytes:
@@ -18,7 +18,7 @@ async def receive_message(connection: socket.socket, size_bytes_max: int) -> byt
     Raises:
         ConnectionError: It ended before, or the message is larger than allowed.
     """
-    (size,) = _LENGTH.unpack(await _receive_exactly(connection, _LENGTH.size))
+    (size,) = _LENGTH_PREFIX.unpack(await _receive_exactly(connection, _LENGTH_PREFIX.size))
     if size > size_bytes_max:
         raise ConnectionAbortedError(f"a message of {size} bytes; the limit is {size_bytes_max}")
     return await _receive_exactly(connection, size)
@@ -31,7 +31,7 @@ async def send_message(connection: socket.socket, message: bytes) -> None:
         OSError: The connection failed.
     """
     loop = asyncio.get_running_loop()
-    await loop.sock_sendall(connection, _LENGTH.pack(len(message)) + message)
+    await loop.sock_sendall(connection, _LENGTH_PREFIX.pack(len(message)) + message)
 
 
 async def _receive_exactly(connection: socket.socket, size: int) -> bytes:

@@ -47,49 +47,51 @@ class Proxy:
             clock: For retry delays.
             log: Gets a line when the proxy rejects its configuration.
         """
-        self._file = run_dir / Path(FOLDER).name / CONFIG
-        self._saved_file = data_dir / "ingress.json"
-        self._resolver = resolver
+        self._config_path = run_dir / Path(FOLDER).name / CONFIG
+        self._persisted_config_path = data_dir / "ingress.json"
+        self._get_resolver_address = resolver
         self._clock = clock
         self._log = log
-        self._desired: IngressConfig | None = None
+        self._desired_config: IngressConfig | None = None
         self._is_old_caddy = False
-        self._changed = asyncio.Event()
+        self._config_changed = asyncio.Event()
 
     def take(self, told: IngressConfig) -> None:
         """Accept a new ingress configuration from the leader."""
-        self._desired = told
-        self._changed.set()
+        self._desired_config = told
+        self._config_changed.set()
 
     async def run(self) -> None:
         """Apply each new configuration, until cancelled."""
         with contextlib.suppress(OSError, DrayError):  # the leader sends a configuration soon
-            await asyncio.to_thread(self._restore)
+            await asyncio.to_thread(self._restore_config_file)
         written, last_logged = b"", ""
         while True:
-            await self._changed.wait()
-            self._changed.clear()
-            config = self._desired
+            await self._config_changed.wait()
+            self._config_changed.clear()
+            config = self._desired_config
             assert config is not None
             data = self._config(config)
             try:
-                refusal = await self.tell(config, data) if config.is_served else None
+                load_error = await self.tell(config, data) if config.is_served else None
                 # Keep a rejected configuration out of the file that the proxy restarts with.
-                if not refusal and data != written:
+                if not load_error and data != written:
                     await asyncio.to_thread(self._write, data, is_kept=config.is_served)
                     written = data
             except (DrayError, OSError) as error:
-                refusal = str(error) or type(error).__name__
-            if refusal is None:
+                load_error = str(error) or type(error).__name__
+            if load_error is None:
                 continue
-            if refusal and refusal != last_logged:
-                last_logged = refusal
-                self._log.warning("the proxy does not take its routes", error=refusal)
+            if load_error and load_error != last_logged:
+                last_logged = load_error
+                self._log.warning("the proxy does not take its routes", error=load_error)
             await self._clock.sleep(RETRY_INTERVAL_S)
-            self._changed.set()
+            self._config_changed.set()
 
     def _config(self, ingress: IngressConfig, *, keeps_streams: bool = False) -> bytes:
-        config = caddy_config(ingress, FOLDER, self._resolver(), keeps_streams=keeps_streams)
+        config = caddy_config(
+            ingress, FOLDER, self._get_resolver_address(), keeps_streams=keeps_streams
+        )
         return json.dumps(config).encode()
 
     async def tell(self, told: IngressConfig, data: bytes) -> str | None:
@@ -103,39 +105,43 @@ class Proxy:
             The same as `_load`.
         """
         if not self._is_old_caddy:
-            refusal = await self._load(self._config(told, keeps_streams=True))
-            self._is_old_caddy = refusal is not None and "unknown field" in refusal
+            load_error = await self._load(self._config(told, keeps_streams=True))
+            self._is_old_caddy = load_error is not None and "unknown field" in load_error
             if not self._is_old_caddy:
-                return refusal
-        refusal = await self._load(data)
-        self._is_old_caddy = refusal != ""  # the next one may be newer
-        return refusal
+                return load_error
+        load_error = await self._load(data)
+        self._is_old_caddy = load_error != ""  # the next one may be newer
+        return load_error
 
-    def _restore(self) -> None:
+    def _restore_config_file(self) -> None:
         """Restore the last configuration file, for a proxy that starts before the leader."""
-        if not self._file.exists():
-            is_known = self._saved_file.exists()
-            data = self._saved_file.read_bytes() if is_known else self._config(IngressConfig())
-            self._write(data, is_kept=is_known)
+        if not self._config_path.exists():
+            has_saved_config = self._persisted_config_path.exists()
+            data = (
+                self._persisted_config_path.read_bytes()
+                if has_saved_config
+                else self._config(IngressConfig())
+            )
+            self._write(data, is_kept=has_saved_config)
 
     def _write(self, data: bytes, *, is_kept: bool) -> None:
-        self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_file(self._file, data, is_lasting=False)
+        self._config_path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_file(self._config_path, data, is_lasting=False)
         if is_kept:
-            write_file(self._saved_file, data)
+            write_file(self._persisted_config_path, data)
         else:
-            self._saved_file.unlink(missing_ok=True)
+            self._persisted_config_path.unlink(missing_ok=True)
 
     async def _load(self, data: bytes) -> str | None:
-        """Have the proxy load its configuration.
+        """Send a configuration to the proxy's admin API.
 
         Returns:
-            None when it has; else why not, or an empty text when it does not run: it will start
-            with the file, and is asked again in case it has just read the one before.
+            None on success, or the error. An empty string if the proxy is not running: it will
+                start from the file, and the load is retried in case it just read the previous one.
         """
         try:
             async with asyncio.timeout(LOAD_TIMEOUT_S):
-                socket = str(self._file.with_name(SOCKET))
+                socket = str(self._config_path.with_name(SOCKET))
                 reader, writer = await asyncio.open_unix_connection(socket)
                 try:
                     transport = Transport.from_streams(reader, writer)

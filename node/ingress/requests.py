@@ -21,22 +21,22 @@ READ_CHUNK_BYTES: Final = 262_144
 
 
 class ProxyRequests:
-    """The requests that the node's proxy has answered."""
+    """Counts the requests in the access log of the node's proxy."""
 
     def __init__(self, run_dir: Path, view: Callable[[], FactView], clock: Clock) -> None:
-        """Count from now on.
+        """Create a tailer with zero counts.
 
         Args:
-            run_dir: The daemon's folder in memory.
-            view: Returns what is known of services: which task has an address.
-            clock: Its pauses.
+            run_dir: The daemon's tmpfs directory.
+            view: Returns the gossip view, which maps addresses to tasks.
+            clock: Times the polling.
         """
-        self._path = run_dir / Path(FOLDER).name / REQUESTS
-        self._view = view
+        self._log_path = run_dir / Path(FOLDER).name / REQUESTS
+        self._get_view = view
         self._clock = clock
         self._counter = RequestCounter()
         self._file: IO[bytes] | None = None
-        self._addresses: dict[ServiceKey, dict[str, TaskId]] = {}
+        self._task_ids_by_service_and_ip: dict[ServiceKey, dict[str, TaskId]] = {}
 
     def entries(self) -> tuple[RouteRequests, ...]:
         """Return all counts; may be called from any thread."""
@@ -54,27 +54,27 @@ class ProxyRequests:
 
     def skip(self) -> None:
         """Skip the existing log content, which the previous daemon has counted."""
-        self._open()
+        self._reopen_log()
         if self._file is not None:
             self._file.seek(0, os.SEEK_END)
 
     def read(self) -> None:
         """Read to the end; then go on with the next file, if there is one."""
-        self._addresses = {}
-        self._read_rest()
-        if self._is_current():
+        self._task_ids_by_service_and_ip = {}
+        self._read_to_eof()
+        if self._is_open_file_current():
             return
-        self._read_rest()  # what was written just before the other one was made
-        self._open()
-        self._read_rest()
+        self._read_to_eof()  # lines written just before the rotation
+        self._reopen_log()
+        self._read_to_eof()
 
-    def _read_rest(self) -> None:
+    def _read_to_eof(self) -> None:
         while self._file is not None and (data := self._file.read(READ_CHUNK_BYTES)):
-            self._counter.take(data, self._task_of)
+            self._counter.take(data, self._find_task_id)
 
-    def _is_current(self) -> bool:
+    def _is_open_file_current(self) -> bool:
         try:
-            status = self._path.stat()
+            status = self._log_path.stat()
         except OSError:
             return True  # there is no other one yet
         return self._file is not None and os.path.samestat(status, os.fstat(self._file.fileno()))
@@ -85,18 +85,18 @@ class ProxyRequests:
             self._file.close()
             self._file = None
 
-    def _open(self) -> None:
+    def _reopen_log(self) -> None:
         self.close()
         try:
-            self._file = self._path.open("rb", buffering=0)
+            self._file = self._log_path.open("rb", buffering=0)
         except OSError:
             self._file = None
 
-    def _task_of(self, service: ServiceKey, address: str) -> TaskId | None:
-        if service not in self._addresses:
-            self._addresses[service] = {
+    def _find_task_id(self, service: ServiceKey, address: str) -> TaskId | None:
+        if service not in self._task_ids_by_service_and_ip:
+            self._task_ids_by_service_and_ip[service] = {
                 address: known.endpoint.task_id
-                for known in self._view().endpoints(service)
+                for known in self._get_view().endpoints(service)
                 for address in (known.endpoint.address, known.endpoint.address6)
             }
-        return self._addresses[service].get(address)
+        return self._task_ids_by_service_and_ip[service].get(address)

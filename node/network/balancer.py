@@ -50,9 +50,9 @@ __all__ = ["Balancer"]
 # endpoints are batched for a while: well below the minimum quarantine of an address.
 CONNTRACK_TIME_SHARE_MAX: Final = 0.02
 CONNTRACK_DELAY_MAX_S: Final = 1.0
-_PEERS: Final = "peers"
-_WATCHED: Final = "watched"
-_PREVIOUS: Final = "~previous"  # sorts after all other owners, which are served first
+_PEERS_OWNER: Final = "peers"
+_WATCHED_OWNER: Final = "watched"
+_PREVIOUS_TABLE_OWNER: Final = "~previous"  # sorts after all other owners, which are served first
 
 
 class Balancer:
@@ -68,37 +68,37 @@ class Balancer:
         self._node_id: NodeId = config.node_id
         self._table = TableState(plan.layout(config))
         self._backend_orders: dict[ServiceKey, tuple[str, ...]] = {}
-        self._flows: dict[ServiceKey, frozenset[str]] = {}
-        self._networks_of: dict[ServiceKey, frozenset[str]] = {}
-        self._datagram_ports: dict[ServiceKey, frozenset[int]] = {}
+        self._flow_addresses_by_service: dict[ServiceKey, frozenset[str]] = {}
+        self._networks_by_service: dict[ServiceKey, frozenset[str]] = {}
+        self._udp_ports_by_service: dict[ServiceKey, frozenset[int]] = {}
         self._tasks: dict[TaskId, AttachedTask] = {}
-        self._networks: frozenset[str] = frozenset()
+        self._local_networks: frozenset[str] = frozenset()
         self._view: FactView | None = None
-        self._lost_ports: set[ServiceKey] = set()  # lost a port to a live service
-        self._changed: set[ServiceKey] = set()  # since their entries were made
+        self._services_that_lost_ports: set[ServiceKey] = set()  # lost a port to a live service
+        self._changed_services: set[ServiceKey] = set()  # since their entries were made
         self._addresses_to_flush: set[str] = set()  # addresses whose connections must be closed
         self._next_scan_at_s = -math.inf
         self._new_udp_ports: set[int] = set()  # UDP ports that were published since the last write
-        self._previous: PreviousTable | None = None
+        self._previous_table: PreviousTable | None = None
         self._is_written = False
-        self._may_differ = False  # the kernel's table may differ after a failed write
+        self._kernel_table_may_differ = False  # the kernel's table may differ after a failed write
         self._hairpins = Hairpins()
-        self._flow_problem = ""
-        self._refused_ports: dict[ServiceKey, tuple[str, ...]] = {}
+        self._conntrack_error = ""
+        self._port_errors_by_service: dict[ServiceKey, tuple[str, ...]] = {}
         self.configure(config)
 
     def configure(self, config: NetworkConfig) -> None:
         """Apply new peers and addresses; not written yet."""
-        wanted = plan.layout(config)
-        if wanted != self._table.layout:
-            self._table.rebuild_text(wanted)
+        new_layout = plan.layout(config)
+        if new_layout != self._table.layout:
+            self._table.rebuild_text(new_layout)
             self._is_written = False  # the next write replaces the table
         entries: dict[Entry, str] = {}
         for peer in config.peers:
             if peer.subnet and peer.node_id != config.node_id:
                 entries[Entry("peers", peer.address)] = ""
                 entries[Entry("gateways", gateway(peer.subnet))] = ""
-        self._table.put(_PEERS, entries)
+        self._table.put(_PEERS_OWNER, entries)
 
     def take_over(self, listing: str) -> None:
         """Serve the previous daemon's table as well, until `end_handover`; not written yet.
@@ -107,30 +107,34 @@ class Balancer:
             listing: That table, as `Firewall.listing` returns it. Addresses of this node without a
                 task (`set_task`) are left out.
         """
-        self._previous = PreviousTable(listing)
+        self._previous_table = PreviousTable(listing)
         addresses = {task.filtered.address for task in self._tasks.values()}
-        self._drop_previous(lambda address: self._is_local(address) and address not in addresses)
+        self._drop_previous_backends(
+            lambda address: self._is_local_address(address) and address not in addresses
+        )
 
     def end_handover(self) -> None:
         """Stop serving the previous table; not written yet."""
-        if self._previous is None:
+        if self._previous_table is None:
             return
-        self._sync()
-        served: frozenset[str] = frozenset().union(*self._flows.values())
-        inside = filter(self._table.layout.holds, self._previous.addresses())
+        self._recompute_changed_entries()
+        served: frozenset[str] = frozenset().union(*self._flow_addresses_by_service.values())
+        inside = filter(self._table.layout.holds, self._previous_table.addresses())
         self._addresses_to_flush |= frozenset(inside) - served
-        self._previous = None
-        self._table.put(_PREVIOUS, {})
-        self._changed |= set(self._flows) | set(self._view.services() if self._view else ())
+        self._previous_table = None
+        self._table.put(_PREVIOUS_TABLE_OWNER, {})
+        self._changed_services |= set(self._flow_addresses_by_service) | set(
+            self._view.services() if self._view else ()
+        )
 
-    def _drop_previous(
+    def _drop_previous_backends(
         self, is_gone: Callable[[str], bool], only: Iterable[Entry] | None = None
     ) -> None:
-        assert self._previous is not None
-        self._previous.drop(is_gone, only)
-        self._table.put(_PREVIOUS, self._previous.entries())
+        assert self._previous_table is not None
+        self._previous_table.drop(is_gone, only)
+        self._table.put(_PREVIOUS_TABLE_OWNER, self._previous_table.entries())
 
-    def _is_local(self, address: str) -> bool:
+    def _is_local_address(self, address: str) -> bool:
         return self._table.layout.is_own(address)
 
     @property
@@ -149,12 +153,12 @@ class Balancer:
         old = self._tasks.pop(task_id, None)
         if task is None:
             self._table.put(owner, {})
-            if self._previous is not None and old is not None:
-                self._drop_previous(lambda address: address == old.filtered.address)
+            if self._previous_table is not None and old is not None:
+                self._drop_previous_backends(lambda address: address == old.filtered.address)
         else:
             self._tasks[task_id] = task
             self._table.put(owner, local_entries(task.filtered, self._table))
-        self._changed |= {
+        self._changed_services |= {
             attached.service for attached in (old, task) if attached is not None and attached.ports
         }
 
@@ -162,18 +166,20 @@ class Balancer:
         """Replace the view of gossip; not written yet."""
         changed = view.changed_since(self._view.sequence) if self._view else None
         self._view = view
-        self._changed |= {*view.services(), *self._flows} if changed is None else changed
+        self._changed_services |= (
+            {*view.services(), *self._flow_addresses_by_service} if changed is None else changed
+        )
 
     def set_watched(self, watched: Mapping[str, bool]) -> None:
         """Watch connections to addresses, and drop those where it is True; not written yet."""
         entries = {Entry("watched", address): "" for address in watched}
         entries |= {Entry("held", address): "" for address, is_held in watched.items() if is_held}
-        self._table.put(_WATCHED, entries)
+        self._table.put(_WATCHED_OWNER, entries)
 
     def retry_port_claims(self) -> None:
         """Retry claiming ports that other programs were using; not written yet."""
         self._claims.bind_freed()
-        self._changed |= self._refused_ports.keys()
+        self._changed_services |= self._port_errors_by_service.keys()
 
     def alive_peers(self, config: NetworkConfig) -> list[NetworkPeer]:
         """Return the other nodes that gossip reports as alive."""
@@ -190,7 +196,7 @@ class Balancer:
 
         The previous daemon's table counts as intact until the first `write`.
         """
-        if self._may_differ:
+        if self._kernel_table_may_differ:
             return False
         if not self._is_written:
             return self._firewall.exists()
@@ -202,11 +208,11 @@ class Balancer:
         Raises:
             DrayError: It was not written; what was there stands.
         """
-        self._sync()
-        self._may_differ = True
+        self._recompute_changed_entries()
+        self._kernel_table_may_differ = True
         self._firewall.rebuild(self._table)
-        self._is_written, self._may_differ = True, False
-        self._after_writing()
+        self._is_written, self._kernel_table_may_differ = True, False
+        self._after_table_write()
 
     def write(self) -> None:
         """Write the changes, then close the connections to removed endpoints.
@@ -216,79 +222,85 @@ class Balancer:
         Raises:
             DrayError: The table was not written; retry.
         """
-        if self._may_differ or not self._is_written:
+        if self._kernel_table_may_differ or not self._is_written:
             self.rebuild()
             return
-        self._sync()
-        self._may_differ = True
+        self._recompute_changed_entries()
+        self._kernel_table_may_differ = True
         self._firewall.update(self._table)
-        self._may_differ = False
-        self._after_writing()
+        self._kernel_table_may_differ = False
+        self._after_table_write()
 
     def problems(self) -> tuple[str, ...]:
         """Return a message for each current problem."""
-        problems = [self._flow_problem] if self._flow_problem else []
-        problems += [problem for refusals in self._refused_ports.values() for problem in refusals]
+        problems = [self._conntrack_error] if self._conntrack_error else []
+        problems += [
+            problem for refusals in self._port_errors_by_service.values() for problem in refusals
+        ]
         problems += [
             (
                 f"{' and '.join(owners)} both publish {entry.key} on this node: only the first "
                 "one gets it"
             )
             for entry, owners in sorted(self._table.contested().items())
-            if entry.name in ("pubs", "ats", "vips") and _PREVIOUS not in owners
+            if entry.name in ("pubs", "ats", "vips") and _PREVIOUS_TABLE_OWNER not in owners
         ]
         return tuple(problems)
 
-    def _after_writing(self) -> None:
-        """End connections; a failure is reported, as the table is written all the same."""
+    def _after_table_write(self) -> None:
+        """Delete stale conntrack entries. A failure is only reported: the table is written."""
         self._hairpins.allow()
         if not self._addresses_to_flush:
-            self._flow_problem = ""
+            self._conntrack_error = ""
         try:
             if self._clock.monotonic_s() >= self.conntrack_scan_at_s:
-                self._end_flows()
+                self._flush_conntrack_entries()
             if self._new_udp_ports:
                 self._firewall.end_datagram_flows(self._new_udp_ports)
                 self._new_udp_ports.clear()
         except DrayError as error:
-            self._flow_problem = f"connections to endpoints that are gone cannot be closed: {error}"
+            self._conntrack_error = (
+                f"connections to endpoints that are gone cannot be closed: {error}"
+            )
 
-    def _end_flows(self) -> None:
+    def _flush_conntrack_entries(self) -> None:
         begin_s = self._clock.monotonic_s()
         self._next_scan_at_s = begin_s + CONNTRACK_DELAY_MAX_S  # if it fails
         self._firewall.end_flows(self._addresses_to_flush)
         self._addresses_to_flush.clear()
-        self._flow_problem = ""
+        self._conntrack_error = ""
         end_s = self._clock.monotonic_s()
         self._next_scan_at_s = end_s + min(
             CONNTRACK_DELAY_MAX_S, (end_s - begin_s) / CONNTRACK_TIME_SHARE_MAX
         )
 
-    def _sync(self) -> None:
-        """Make the entries of everything that changed since the last write."""
+    def _recompute_changed_entries(self) -> None:
+        """Recompute the entries of everything that changed since the last write."""
         networks = frozenset(n for task in self._tasks.values() for n in task.filtered.networks)
-        if changed := networks ^ self._networks:
-            self._networks = networks
-            self._changed |= {
+        if changed := networks ^ self._local_networks:
+            self._local_networks = networks
+            self._changed_services |= {
                 key
-                for key, service_networks in self._networks_of.items()
+                for key, service_networks in self._networks_by_service.items()
                 if service_networks & changed
             }
         view = self._view
         if view is None:
             return
-        self._sync_services(view, self._changed)
-        self._changed = set()
-        self._sync_services(view, self._refused_ports)  # others may have given the ports up
-        while self._lost_ports:
-            deprived, self._lost_ports = self._lost_ports, set()
-            self._sync_services(view, deprived)
+        self._recompute_services(view, self._changed_services)
+        self._changed_services = set()
+        self._recompute_services(
+            view, self._port_errors_by_service
+        )  # others may have given the ports up
+        while self._services_that_lost_ports:
+            services, self._services_that_lost_ports = self._services_that_lost_ports, set()
+            self._recompute_services(view, services)
 
-    def _sync_services(self, view: FactView, keys: Iterable[ServiceKey]) -> None:
+    def _recompute_services(self, view: FactView, keys: Iterable[ServiceKey]) -> None:
         for key in sorted(keys):
-            self._sync_service(key, view.service(key), view.endpoints(key))
+            self._recompute_service(key, view.service(key), view.endpoints(key))
 
-    def _sync_service(
+    def _recompute_service(
         self, key: ServiceKey, facts: ServiceFacts | None, views: Sequence[EndpointView]
     ) -> None:
         name = f"{key.project}/{key.service}"
@@ -298,19 +310,23 @@ class Balancer:
         if facts is None:
             self._backend_orders.pop(key, None)
             self._claims.keep_only(name, ())
-            self._refused_ports.pop(key, None)
+            self._port_errors_by_service.pop(key, None)
         else:
             takes_over = any(port.takes_over for port in facts.published)
             ports = self._claim_ports(key, name, published_ports(facts), takes_over=takes_over)
             table = service_table(facts, views, ports, layout, self._backend_orders.get(key, ()))
             self._backend_orders[key], entries = table.places, table.entries
-            if self._previous is not None:
+            if self._previous_table is not None:
                 entries = self._merge_with_previous(key, views, facts, ports, entries)
         self._table.put(f"service {name}", entries)
-        self._table.put(f"members {name}", membership_entries(facts, views, self._networks, layout))
-        held = self._ready_host_ports(key, views)
-        self._table.put(f"host {name}", host_entries(held))
-        self._note_flows(key, views, (*(ports if entries else ()), *(port for port, _ in held)))
+        self._table.put(
+            f"members {name}", membership_entries(facts, views, self._local_networks, layout)
+        )
+        host_ports = self._ready_host_ports(key, views)
+        self._table.put(f"host {name}", host_entries(host_ports))
+        self._track_conntrack_changes(
+            key, views, (*(ports if entries else ()), *(port for port, _ in host_ports))
+        )
 
     def _merge_with_previous(
         self,
@@ -331,8 +347,8 @@ class Balancer:
             local_addresses = {
                 view.endpoint.address for view in views if view.node_id == self._node_id
             }
-            self._drop_previous(
-                lambda address: self._is_local(address) and address not in local_addresses,
+            self._drop_previous_backends(
+                lambda address: self._is_local_address(address) and address not in local_addresses,
                 service_keys(facts, ports),
             )
         is_ready = any(classify_endpoint(view)[0] is EndpointStatus.READY for view in views)
@@ -367,44 +383,52 @@ class Balancer:
         """Claim a service's ports; return those that were free, the others become problems."""
         claims = {port: Claim(port.protocol, port.host_ip, port.number) for port in ports}
         self._claims.keep_only(name, claims.values())
-        self._reclaim_from_lost(key, name, claims.values())
+        self._reclaim_ports_from_lost_services(key, name, claims.values())
         refusals = {
             port: self._claims.take(claim, name, takes_over=takes_over)
             for port, claim in claims.items()
         }
         problems = tuple(f"{name}{UNPUBLISHED}{reason}" for reason in refusals.values() if reason)
         if problems:
-            self._refused_ports[key] = problems
+            self._port_errors_by_service[key] = problems
         else:
-            self._refused_ports.pop(key, None)
+            self._port_errors_by_service.pop(key, None)
         return tuple(port for port, reason in refusals.items() if not reason)
 
-    def _reclaim_from_lost(self, key: ServiceKey, name: str, claims: Iterable[Claim]) -> None:
+    def _reclaim_ports_from_lost_services(
+        self, key: ServiceKey, name: str, claims: Iterable[Claim]
+    ) -> None:
         """Take ports from services that run only on dead nodes, which gossip keeps for an hour."""
         for holder in {self._claims.holder(claim) for claim in claims} - {"", name}:
             other = ServiceKey(*holder.split("/", 1))
-            if self._is_lost(other) and not self._is_lost(key):
+            if self._has_only_lost_endpoints(other) and not self._has_only_lost_endpoints(key):
                 self._claims.keep_only(holder, ())
-                self._lost_ports.add(other)
+                self._services_that_lost_ports.add(other)
 
-    def _is_lost(self, key: ServiceKey) -> bool:
+    def _has_only_lost_endpoints(self, key: ServiceKey) -> bool:
         assert self._view is not None
         views = self._view.endpoints(key)
         return bool(views) and all(
             classify_endpoint(view)[0] >= EndpointStatus.LOST for view in views
         )
 
-    def _note_flows(
+    def _track_conntrack_changes(
         self, key: ServiceKey, views: Sequence[EndpointView], served: tuple[NodePort, ...]
     ) -> None:
-        """Note whose connections have to end, and which UDP ports are new."""
+        """Record which addresses' connections must be closed, and which UDP ports are new."""
         flows = flow_addresses(views, self._table.layout)
-        self._addresses_to_flush |= self._flows.get(key, frozenset()) - flows
+        self._addresses_to_flush |= self._flow_addresses_by_service.get(key, frozenset()) - flows
         self._addresses_to_flush -= flows  # they came back before the write
-        datagrams = frozenset(port.number for port in served if port.protocol == "udp")
-        self._new_udp_ports |= datagrams - self._datagram_ports.get(key, frozenset())
-        self._networks_of[key] = frozenset(n for view in views for n in view.endpoint.networks)
-        self._flows[key], self._datagram_ports[key] = flows, datagrams
+        udp_ports = frozenset(port.number for port in served if port.protocol == "udp")
+        self._new_udp_ports |= udp_ports - self._udp_ports_by_service.get(key, frozenset())
+        self._networks_by_service[key] = frozenset(
+            n for view in views for n in view.endpoint.networks
+        )
+        self._flow_addresses_by_service[key], self._udp_ports_by_service[key] = flows, udp_ports
         if not views:
-            for known in (self._flows, self._networks_of, self._datagram_ports):
+            for known in (
+                self._flow_addresses_by_service,
+                self._networks_by_service,
+                self._udp_ports_by_service,
+            ):
                 known.pop(key, None)

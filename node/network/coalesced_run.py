@@ -13,20 +13,20 @@ class CoalescedRun:
 
     def __init__(self, run: Callable[[], Awaitable[None]], lock: asyncio.Lock) -> None:
         """Run the job under a lock that others may hold too."""
-        self._run = run
+        self._job = run
         self._lock = lock
-        self._requested = self._served = 0
+        self._last_requested_ticket = self._last_served_ticket = 0
 
     async def request(self) -> None:
         """Return once a run that began after this call has succeeded.
 
         An error is raised to the caller that made the run; those who waited for it run again.
         """
-        self._requested += 1
-        ticket = self._requested
+        self._last_requested_ticket += 1
+        ticket = self._last_requested_ticket
         async with self._lock:
-            if self._served >= ticket:
+            if self._last_served_ticket >= ticket:
                 return
-            latest = self._requested
-            await self._run()
-            self._served = latest
+            latest = self._last_requested_ticket
+            await self._job()
+            self._last_served_ticket = latest

@@ -20,15 +20,15 @@ from dray.node.runtime.docker.core.errors import one_line
 __all__ = ["OPEN_OPTION", "EngineNetworks"]
 
 RESPONSE_TIMEOUT_S: Final = 20.0
-_BRIDGE: Final = "com.docker.network.bridge.name"
-_MASQUERADE: Final = "com.docker.network.bridge.enable_ip_masquerade"
-_MTU: Final = "com.docker.network.driver.mtu"
+_BRIDGE_NAME_OPTION: Final = "com.docker.network.bridge.name"
+_MASQUERADE_OPTION: Final = "com.docker.network.bridge.enable_ip_masquerade"
+_MTU_OPTION: Final = "com.docker.network.driver.mtu"
 _MTU_DEFAULT: Final = 1_500
-_MODE: Final = "com.docker.network.bridge.gateway_mode_ipv4"
-_OPEN: Final = "nat-unprotected"  # refused by Docker 27; older engines ignore the option
-OPEN_OPTION: Final = f"{_MODE}={_OPEN}"
-_OPEN_SINCE: Final = (1, 48)  # API of Docker 28.0
-_PATH: Final = f"/networks/{DOCKER_NETWORK}"
+_GATEWAY_MODE_OPTION: Final = "com.docker.network.bridge.gateway_mode_ipv4"
+_NAT_UNPROTECTED: Final = "nat-unprotected"  # refused by Docker 27; older engines ignore the option
+OPEN_OPTION: Final = f"{_GATEWAY_MODE_OPTION}={_NAT_UNPROTECTED}"
+_NAT_UNPROTECTED_MIN_API: Final = (1, 48)  # API of Docker 28.0
+_NETWORK_API_PATH: Final = f"/networks/{DOCKER_NETWORK}"
 
 
 class EngineNetworks:
@@ -46,7 +46,7 @@ class EngineNetworks:
             DeadlineExceeded: It does not answer.
         """
         try:
-            response = await self._client.call("GET", _PATH)
+            response = await self._client.call("GET", _NETWORK_API_PATH)
         except EngineRefusal as error:
             if error.status == 404:
                 return None
@@ -65,7 +65,7 @@ class EngineNetworks:
         """
         # Asked each time, as the engine may have been upgraded.
         version = await self._client.version()
-        return tuple(map(int, version["ApiVersion"].split("."))) >= _OPEN_SINCE
+        return tuple(map(int, version["ApiVersion"].split("."))) >= _NAT_UNPROTECTED_MIN_API
 
     async def info(self) -> Answer:
         """Return the engine's `docker info`.
@@ -102,10 +102,10 @@ class EngineNetworks:
             "Driver": "bridge",
             "IPAM": {"Config": [{"Subnet": network.subnet, "Gateway": network.gateway}]},
             "Options": {
-                _BRIDGE: network.bridge,
-                _MASQUERADE: "true" if network.masquerades else "false",
-                _MTU: str(network.mtu),
-                **({_MODE: _OPEN} if is_open else {}),
+                _BRIDGE_NAME_OPTION: network.bridge,
+                _MASQUERADE_OPTION: "true" if network.masquerades else "false",
+                _MTU_OPTION: str(network.mtu),
+                **({_GATEWAY_MODE_OPTION: _NAT_UNPROTECTED} if is_open else {}),
             },
         }
         try:
@@ -120,7 +120,7 @@ class EngineNetworks:
             FailedPrecondition: Containers are attached to it.
         """
         try:
-            await self._client.call("DELETE", _PATH)
+            await self._client.call("DELETE", _NETWORK_API_PATH)
         except EngineRefusal as error:
             if error.status != 404:
                 raise _make_engine_error("remove", error) from error
@@ -131,18 +131,18 @@ class EngineNetworks:
         This costs a call for every container, so it is for repairs only.
         """
         try:
-            containers = (await self._client.call("GET", _PATH)).get("Containers") or {}
+            containers = (await self._client.call("GET", _NETWORK_API_PATH)).get("Containers") or {}
         except EngineRefusal as error:
             raise _make_engine_error("look into", error) from error
-        ends = set()
+        indexes = set()
         for container_id in containers:
             # A container that ends meanwhile is left out.
             with contextlib.suppress(EngineRefusal, OSError, ValueError):
                 container = await self._client.call("GET", f"/containers/{container_id}/json")
-                ends.add(
+                indexes.add(
                     await asyncio.to_thread(_read_veth_peer_index, int(container["State"]["Pid"]))
                 )
-        return frozenset(ends)
+        return frozenset(indexes)
 
     async def close(self) -> None:
         """Close the connection to the engine."""
@@ -158,15 +158,15 @@ def _parse_network(response: dict[str, Any]) -> DockerNetwork:
     pools = (response.get("IPAM") or {}).get("Config") or [{}]
     options = response.get("Options") or {}
     containers = (response.get("Containers") or {}).values()
-    mtu = options.get(_MTU, "")
+    mtu = options.get(_MTU_OPTION, "")
     return DockerNetwork(
         subnet=str(pools[0].get("Subnet", "")),
         gateway=str(pools[0].get("Gateway", "")).partition("/")[0],
-        bridge=str(options.get(_BRIDGE, "")),
+        bridge=str(options.get(_BRIDGE_NAME_OPTION, "")),
         mtu=int(mtu) if mtu.isdecimal() else _MTU_DEFAULT,
-        masquerades=options.get(_MASQUERADE, "true") == "true",
+        masquerades=options.get(_MASQUERADE_OPTION, "true") == "true",
         containers=tuple(sorted(str(container.get("Name", "")) for container in containers)),
-        is_open=options.get(_MODE) == _OPEN,
+        is_open=options.get(_GATEWAY_MODE_OPTION) == _NAT_UNPROTECTED,
     )
 
 

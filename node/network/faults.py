@@ -21,11 +21,11 @@ class NetworkFaults:
         """Start without a fault."""
         self._clock = clock
         self._log = log
-        self._faults: dict[str, dict[str, Fault]] = {}
+        self._faults_by_source: dict[str, dict[str, Fault]] = {}
 
     def set(self, source: str, messages: Iterable[str]) -> None:
         """Replace the faults of one source; those that were there keep their time."""
-        before, current = self._faults.get(source, {}), dict[str, Fault]()
+        before, current = self._faults_by_source.get(source, {}), dict[str, Fault]()
         for message in messages:
             if message not in before:
                 self._log.warning("network has a fault", reason=message)
@@ -33,13 +33,15 @@ class NetworkFaults:
             current[message] = before.get(message) or Fault(
                 FaultKind.NETWORK_BROKEN, since_s, message
             )
-        self._faults[source] = current
+        self._faults_by_source[source] = current
 
     def has(self, source: str) -> bool:
         """Return whether a source has a fault."""
-        return bool(self._faults.get(source))
+        return bool(self._faults_by_source.get(source))
 
     def all(self) -> tuple[Fault, ...]:
         """Return the faults of all sources, at most `FAULTS_MAX`."""
-        all_faults = [fault for faults in self._faults.values() for fault in faults.values()]
+        all_faults = [
+            fault for faults in self._faults_by_source.values() for fault in faults.values()
+        ]
         return tuple(all_faults[:FAULTS_MAX])

@@ -34,18 +34,18 @@ class HostPorts:
             ports: Its ports; those in ingress mode are ignored.
             tasks: The attached tasks.
         """
-        held: list[NodePort] = []
+        claimed_ports: list[NodePort] = []
         for port in ports:
             if port.mode is not PublishMode.HOST:
                 continue
-            taken = self._take_one(port, _owner(service))
-            if isinstance(taken, AttachRefused):
+            result = self._claim_port(port, _claim_owner_name(service))
+            if isinstance(result, AttachRefused):
                 self.keep(service, tasks)
-                return taken
-            held.append(taken)
-        return tuple(held)
+                return result
+            claimed_ports.append(result)
+        return tuple(claimed_ports)
 
-    def _take_one(self, port: PublishedPort, owner: str) -> NodePort | AttachRefused:
+    def _claim_port(self, port: PublishedPort, owner: str) -> NodePort | AttachRefused:
         protocol = PROTOCOLS.get(port.protocol)
         if protocol is None or ":" in port.host_ip:
             what = f"{port.protocol.name} ports" if protocol is None else "IPv6 addresses"
@@ -65,12 +65,14 @@ class HostPorts:
     def reclaim_ports(self, task: AttachedTask) -> None:
         """Reclaim a running task's ports after a restart; they stay published if that fails."""
         for port in task.ports:
-            self._claims.take(Claim(port.protocol, port.host_ip, port.number), _owner(task.service))
+            self._claims.take(
+                Claim(port.protocol, port.host_ip, port.number), _claim_owner_name(task.service)
+            )
 
     def keep(self, service: ServiceKey, tasks: Mapping[TaskId, AttachedTask]) -> None:
         """Release the ports of a service that none of the tasks uses."""
         self._claims.keep_only(
-            _owner(service),
+            _claim_owner_name(service),
             [
                 Claim(port.protocol, port.host_ip, port.number)
                 for task in tasks.values()
@@ -80,5 +82,5 @@ class HostPorts:
         )
 
 
-def _owner(service: ServiceKey) -> str:
+def _claim_owner_name(service: ServiceKey) -> str:
     return f"{service.project}/{service.service} (host mode)"

@@ -87,89 +87,93 @@ class OverlayNetwork:
             resolv_conf: Generates the containers' resolv.conf; None: Docker's own is used.
             handover_max_s: Maximum time to keep the previous daemon's table entries.
         """
-        self._engine = engine
+        self._docker_networks = engine
         self._clock = clock
         self._log = log
         self._faults = NetworkFaults(clock, log)
         self._host_worker = Worker("network-machine")
         self._table_worker = Worker("network-table")
         self._claims = Claims()
-        self._table = TableWriter(
+        self._table_writer = TableWriter(
             self._claims, self._table_worker, self._faults, clock, handover_max_s
         )
-        self._addresses = TaskAddresses(
-            directory, self._claims, self._table, self._table_worker, clock, resolv_conf
+        self._task_addresses = TaskAddresses(
+            directory, self._claims, self._table_writer, self._table_worker, clock, resolv_conf
         )
-        self._paths = PeerPaths(clock.monotonic_s())
+        self._peer_monitor = PeerPaths(clock.monotonic_s())
         self._config: NetworkConfig | None = None
         self._is_ready = False  # a check has succeeded since the node got its subnet
-        self._repairing = asyncio.Lock()
-        self._repairs = 0  # checks that found a problem
-        self._waited_s = 0.0  # time that checks slept for starting containers; not work
+        self._repair_lock = asyncio.Lock()
+        self._repair_count = 0  # checks that found a problem
+        self._bridge_join_wait_total_s = (
+            0.0  # time that checks slept for starting containers; not work
+        )
 
     # ---- repairs ---------------------------------------------------------------------------------
 
     async def ensure(self, config: NetworkConfig) -> None:
         """Configure and repair the host's network; see `NodeNetwork.ensure`."""
-        async with self._repairing:
+        async with self._repair_lock:
             before = self._config
-            await self._configure(config)
+            await self._adopt_config(config)
             try:
-                if before is None or not await self._change_peers(before, config):
-                    await self._repair(config)
+                if before is None or not await self._try_apply_peer_changes(before, config):
+                    await self._repair_until_clean(config)
             except DrayError as error:
                 self._faults.set("repair", (str(error),))
                 raise
             self._faults.set("repair", ())
             self._is_ready = True
 
-    async def _configure(self, config: NetworkConfig) -> None:
+    async def _adopt_config(self, config: NetworkConfig) -> None:
         """Adopt a configuration; the following repair applies it to the host."""
-        if self._addresses.subnet != config.subnet:
-            await self._addresses.load(config.subnet)
+        if self._task_addresses.subnet != config.subnet:
+            await self._task_addresses.load(config.subnet)
             self._is_ready = False
-            self._table.stop()
-        if self._table.is_started:
-            await self._table.configure(config)
+            self._table_writer.stop()
+        if self._table_writer.is_started:
+            await self._table_writer.configure(config)
         else:
             await self._host_worker.run(detach_former_bpf)
-            existing = await self._table.existing()
-            self._addresses.reclaim_host_ports()
-            await self._table.start(config, self._addresses.tasks, existing)
+            existing = await self._table_writer.existing()
+            self._task_addresses.reclaim_host_ports()
+            await self._table_writer.start(config, self._task_addresses.tasks, existing)
         self._config = config
 
-    async def _change_peers(self, before: NetworkConfig, config: NetworkConfig) -> bool:
+    async def _try_apply_peer_changes(self, before: NetworkConfig, config: NetworkConfig) -> bool:
         """Change the entries of peers that came, went or moved; False: a repair is needed.
 
         This does not check the machine, which takes many times as long; `keep` does so later.
         """
         if not self._is_healthy() or config == before:
             return False
-        steps = await self._host_worker.run(peer_steps, before, config, self._paths.mtus)
+        steps = await self._host_worker.run(peer_steps, before, config, self._peer_monitor.mtus)
         if steps is None:
             return False
         try:
             await self._host_worker.run(kernel.apply_steps, steps, "")
         except CommandFailed:
             return False  # something has changed the machine since the last check
-        await self._table.write()
+        await self._table_writer.write()
         return True
 
-    async def _repair(self, config: NetworkConfig) -> None:
+    async def _repair_until_clean(self, config: NetworkConfig) -> None:
         """Check and repair until no problem is left.
 
         Raises:
             DrayError: Something could not be repaired, or only a person can.
         """
         for _ in range(PASSES_MAX):
-            observed = await self._observe()
-            self._paths.learn(observed)
-            repair_plan = await self._host_worker.run(plan, config, observed, self._paths.mtus)
+            observed = await self._read_network_state()
+            self._peer_monitor.learn(observed)
+            repair_plan = await self._host_worker.run(
+                plan, config, observed, self._peer_monitor.mtus
+            )
             if repair_plan.blocked:
                 raise FailedPrecondition("; ".join(repair_plan.blocked))
             if not repair_plan.steps:
                 break
-            self._repairs += 1
+            self._repair_count += 1
             for step in repair_plan.steps[:LOGGED_MAX]:
                 self._log.info("network is repaired", reason=step.problem)
             await self._apply_plan(config, repair_plan, observed)
@@ -177,7 +181,7 @@ class OverlayNetwork:
             raise CommandFailed(f"{repair_plan.steps[0].problem}, and repairing it did not help")
         if repair_plan.waiting:
             raise Unavailable("; ".join(repair_plan.waiting))
-        await self._table.write()
+        await self._table_writer.write()
 
     async def _apply_plan(
         self, config: NetworkConfig, repair_plan: Plan, observed: ObservedNetwork
@@ -186,33 +190,35 @@ class OverlayNetwork:
         await self._host_worker.run(kernel.apply_steps, repair_plan.steps, observed.forward_chain)
         for step in repair_plan.steps:
             if step.kind is StepKind.REMOVE_DOCKER_NETWORK:
-                await self._engine.remove()
+                await self._docker_networks.remove()
             elif step.kind is StepKind.DOCKER_NETWORK:
-                await self._engine.create(docker_network(config, int(step.command)))
+                await self._docker_networks.create(docker_network(config, int(step.command)))
         if any(step.kind is StepKind.TABLE for step in repair_plan.steps):
-            await self._table.rebuild()
+            await self._table_writer.rebuild()
 
-    async def _observe(self) -> ObservedNetwork:
+    async def _read_network_state(self) -> ObservedNetwork:
         """Read the state of the kernel, the table and the engine."""
         observed = await self._host_worker.run(kernel.observe)
-        observed = replace(observed, is_table_whole=await self._table.is_whole())
+        observed = replace(observed, is_table_whole=await self._table_writer.is_whole())
         try:
-            network = await self._engine.find()
+            network = await self._docker_networks.find()
             is_open = network is not None and network.is_open
-            opens = is_open or await self._engine.opens_networks()
+            supports_unprotected = is_open or await self._docker_networks.opens_networks()
             # Only newer engines have these chains, and they do not affect an open network.
             chains = (
-                {} if is_open or not opens else await self._host_worker.run(kernel.docker_chains)
+                {}
+                if is_open or not supports_unprotected
+                else await self._host_worker.run(kernel.docker_chains)
             )
-            loose = (
+            unbridged = (
                 unattached_interfaces(observed.links, await self._find_container_veths(observed))
                 if network
                 else ()
             )
         except DrayError:
             return replace(observed, is_engine_there=False)
-        observed = replace(observed, docker_chains=chains, opens_networks=opens)
-        return replace(observed, docker_network=network, strays=loose)
+        observed = replace(observed, docker_chains=chains, opens_networks=supports_unprotected)
+        return replace(observed, docker_network=network, strays=unbridged)
 
     async def _find_container_veths(self, observed: ObservedNetwork) -> Collection[int]:
         """Return the containers' host interface indexes, if some interface stays unbridged.
@@ -220,12 +226,12 @@ class OverlayNetwork:
         The query is expensive, and every starting container is briefly unbridged, so it waits
         first.
         """
-        loose = unbridged_links(observed.links)
-        if loose:
+        unbridged = unbridged_links(observed.links)
+        if unbridged:
             await self._clock.sleep(BRIDGE_JOIN_TIMEOUT_S)
-            self._waited_s += BRIDGE_JOIN_TIMEOUT_S
-            if await self._host_worker.run(kernel.are_still_unbridged, loose):
-                return await self._engine.list_veth_indexes()
+            self._bridge_join_wait_total_s += BRIDGE_JOIN_TIMEOUT_S
+            if await self._host_worker.run(kernel.are_still_unbridged, unbridged):
+                return await self._docker_networks.list_veth_indexes()
         return ()
 
     async def diagnose(self) -> Plan:
@@ -240,47 +246,50 @@ class OverlayNetwork:
                 "the node has not received its network configuration yet",
                 hint="the leader sends it",
             )
-        return plan(self._config, await self._observe(), self._paths.mtus)
+        return plan(self._config, await self._read_network_state(), self._peer_monitor.mtus)
 
     # ---- the loops -------------------------------------------------------------------------------
 
     async def keep(self) -> None:
         """Check and repair whenever the machine's network changes, and periodically; forever."""
         interval = CheckInterval()
-        with NetworkWatcher(self._table.is_own_change) as changes:
+        with NetworkWatcher(self._table_writer.is_own_change) as changes:
             while True:
                 is_calm = not changes.has_changes
-                await changes.wait(self._next_check_s())
-                begin_s, repairs = self._clock.monotonic_s() - self._waited_s, self._repairs
+                await changes.wait(self._next_check_delay_s())
+                begin_s, repairs = (
+                    self._clock.monotonic_s() - self._bridge_join_wait_total_s,
+                    self._repair_count,
+                )
                 if self._config is not None:
-                    await self._check(self._config)
-                took_s = self._clock.monotonic_s() - self._waited_s - begin_s
-                is_well = self._is_healthy() and self._repairs == repairs
-                await self._clock.sleep(interval.after(took_s, is_calm=is_calm, is_well=is_well))
+                    await self._run_periodic_check(self._config)
+                elapsed_s = self._clock.monotonic_s() - self._bridge_join_wait_total_s - begin_s
+                is_well = self._is_healthy() and self._repair_count == repairs
+                await self._clock.sleep(interval.after(elapsed_s, is_calm=is_calm, is_well=is_well))
 
     async def follow(self, discovery: Discovery) -> None:
         """Keep the nftables table in step with gossip; see `TableWriter.follow`."""
-        await self._table.follow(discovery)
+        await self._table_writer.follow(discovery)
 
     def _is_healthy(self) -> bool:
         """Return whether the last check succeeded."""
         return self._is_ready and not self._faults.has("repair")
 
-    def _next_check_s(self) -> float:
+    def _next_check_delay_s(self) -> float:
         """Return the seconds until the next check if nothing changes."""
-        test_s = self._paths.test_at_s - self._clock.monotonic_s()
+        test_s = self._peer_monitor.test_at_s - self._clock.monotonic_s()
         return min(test_s, CHECK_PERIOD_S) if test_s > 0 else CHECK_PERIOD_S
 
-    async def _check(self, config: NetworkConfig) -> None:
+    async def _run_periodic_check(self, config: NetworkConfig) -> None:
         """Check everything once; a failure is a fault, and the next check tries again."""
         with contextlib.suppress(DrayError):
             await self.ensure(config)
         with contextlib.suppress(DrayError):
-            await self._table.write(Balancer.retry_port_claims)
+            await self._table_writer.write(Balancer.retry_port_claims)
         await self._configure_firewalld()
-        if self._clock.monotonic_s() >= self._paths.test_at_s:
+        if self._clock.monotonic_s() >= self._peer_monitor.test_at_s:
             with contextlib.suppress(DrayError):
-                await self._test_paths(config)
+                await self._probe_peer_paths(config)
 
     async def _configure_firewalld(self) -> None:
         """Let firewalld accept the tunnel's packets; a failure does not hold up the network."""
@@ -291,23 +300,23 @@ class OverlayNetwork:
         else:
             self._faults.set("firewalld", ())
 
-    async def _test_paths(self, config: NetworkConfig) -> None:
+    async def _probe_peer_paths(self, config: NetworkConfig) -> None:
         """Report peers that do not answer through the tunnel, or not to large packets."""
-        mtus = self._paths.mtus
-        await self._paths.test(self._alive_peers(), self._clock.monotonic_s())
-        self._faults.set("tunnel", self._paths.unreachable)
-        self._faults.set("size", self._paths.problems(config.peers))
-        if mtus != self._paths.mtus:
+        mtus = self._peer_monitor.mtus
+        await self._peer_monitor.test(self._alive_peers(), self._clock.monotonic_s())
+        self._faults.set("tunnel", self._peer_monitor.unreachable)
+        self._faults.set("size", self._peer_monitor.problems(config.peers))
+        if mtus != self._peer_monitor.mtus:
             await self.ensure(config)
 
     async def unreachable_peers(self) -> list[str]:
         """Return a sentence for every living peer that does not answer through the tunnel."""
-        return await self._paths.unreachable_now(self._alive_peers())
+        return await self._peer_monitor.unreachable_now(self._alive_peers())
 
     def _alive_peers(self) -> list[NetworkPeer]:
         if self._config is None or not self._is_ready:
             return []
-        return self._table.alive_peers(self._config)
+        return self._table_writer.alive_peers(self._config)
 
     # ---- tasks -----------------------------------------------------------------------------------
 
@@ -320,7 +329,7 @@ class OverlayNetwork:
     ) -> Attached | AttachRefused:
         """Take addresses for a task; see `NodeNetwork.attach`."""
         if template.network_mode is not NetworkMode.CLUSTER:
-            return _attach_other_mode(template)
+            return _attach_non_cluster_mode(template)
         if not self._is_ready:
             reasons = "; ".join(fault.message for fault in self.problems())
             message = "the node's network is not ready yet"
@@ -330,17 +339,17 @@ class OverlayNetwork:
         ]
         if static:
             routes = to_host_routes(await self._host_worker.run(kernel.routes))
-            if taken := static_conflicts(static, routes):
-                return AttachRefused("; ".join(taken))
-        return await self._addresses.attach(task, template, parts, ports)
+            if conflicts := static_conflicts(static, routes):
+                return AttachRefused("; ".join(conflicts))
+        return await self._task_addresses.attach(task, template, parts, ports)
 
     async def adopt(self, task_id: TaskId, address: str, address6: str) -> None:
         """Take the addresses that a running container holds; see `NodeNetwork.adopt`."""
-        await self._addresses.adopt(task_id, address)
+        await self._task_addresses.adopt(task_id, address)
 
     async def release(self, task_id: TaskId) -> None:
         """Give a task's addresses back; see `NodeNetwork.release`."""
-        await self._addresses.release(task_id)
+        await self._task_addresses.release(task_id)
 
     async def connections(self, pid: int) -> int:
         """Return how many connections are open to a container; see `NodeNetwork.connections`."""
@@ -352,11 +361,11 @@ class OverlayNetwork:
 
     async def watch(self, watched: Mapping[str, bool]) -> None:
         """Watch connections to containers; see `NodeNetwork.watch`."""
-        await self._table.write(partial(Balancer.set_watched, watched=watched))
+        await self._table_writer.write(partial(Balancer.set_watched, watched=watched))
 
     async def arrivals(self) -> frozenset[str]:
         """Return the addresses that received a connection; see `NodeNetwork.arrivals`."""
-        return await self._table.arrivals()
+        return await self._table_writer.arrivals()
 
     def problems(self) -> tuple[Fault, ...]:
         """Return the current faults of the host's network."""
@@ -367,11 +376,11 @@ class OverlayNetwork:
         self._claims.close()
         self._host_worker.close()
         self._table_worker.close()
-        await self._table.close()
-        await self._engine.close()
+        await self._table_writer.close()
+        await self._docker_networks.close()
 
 
-def _attach_other_mode(template: TaskTemplate) -> Attached | AttachRefused:
+def _attach_non_cluster_mode(template: TaskTemplate) -> Attached | AttachRefused:
     """Return the attachment of a container that does not use the cluster network."""
     mode = template.network_mode
     if mode is NetworkMode.HOST:

@@ -41,7 +41,7 @@ class PeerPaths:
         """A sentence for every peer that did not answer in two tests in a row."""
         self.test_at_s = now_s + FIRST_TEST_DELAY_S
         self._tunnel_mtu = 0  # 0: not known yet
-        self._silent: tuple[str, ...] = ()
+        self._last_unreachable_messages: tuple[str, ...] = ()
 
     def learn(self, observed: ObservedNetwork) -> None:
         """Adopt the tunnel's MTU, and the path MTUs that a previous daemon set."""
@@ -71,8 +71,10 @@ class PeerPaths:
         """
         sizes = await self._probe_mtus(peers)
         silent = tuple(_describe_unreachable(peer) for peer, size in sizes.items() if not size)
-        self.unreachable = tuple(problem for problem in silent if problem in self._silent)
-        self._silent = silent
+        self.unreachable = tuple(
+            problem for problem in silent if problem in self._last_unreachable_messages
+        )
+        self._last_unreachable_messages = silent
         self.test_at_s = now_s + (RETRY_INTERVAL_S if silent else TEST_PERIOD_S)
         measured = {peer.subnet: size for peer, size in sizes.items() if size >= SIZE_MIN}
         known = {**self.mtus, **measured}

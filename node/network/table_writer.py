@@ -51,15 +51,15 @@ class TableWriter:
         self._worker = worker
         self._faults = faults
         self._clock = clock
-        self._handover_s = handover_s
+        self._handover_timeout_s = handover_s
         self._firewall = Firewall()
         self._config: NetworkConfig | None = None
         self._balancer: Balancer | None = None
         self._view: FactView | None = None
         self._handover: Handover | None = None  # while an earlier daemon's table is served as well
-        self._changes: deque[Callable[[Balancer], None]] = deque()  # not written yet
-        self._writing = asyncio.Lock()
-        self._pending = CoalescedRun(self._write_changes, self._writing)
+        self._pending_changes: deque[Callable[[Balancer], None]] = deque()  # not written yet
+        self._write_lock = asyncio.Lock()
+        self._coalesced_write = CoalescedRun(self._write_changes, self._write_lock)
 
     def is_own_change(self, port: int) -> bool:
         """Return whether a netlink message tells of a change by this object; see `Nft.is_own`."""
@@ -86,7 +86,7 @@ class TableWriter:
         for task_id, task in tasks.items():
             balancer.set_task(task_id, task)
         if existing:
-            self._handover = Handover(self._clock.monotonic_s(), longest_s=self._handover_s)
+            self._handover = Handover(self._clock.monotonic_s(), longest_s=self._handover_timeout_s)
             await self._worker.run(balancer.take_over, existing)
         if self._view is not None:
             await self._apply_view(self._view)
@@ -98,7 +98,7 @@ class TableWriter:
     async def configure(self, config: NetworkConfig) -> None:
         """Apply new peers or addresses; not written yet."""
         if config != self._config:
-            async with self._writing:
+            async with self._write_lock:
                 await self._worker.run(self._require_balancer().configure, config)
             self._config = config
 
@@ -112,7 +112,7 @@ class TableWriter:
         Raises:
             DrayError: It was not written; what was there stands.
         """
-        async with self._writing:
+        async with self._write_lock:
             await self._worker.run(self._require_balancer().rebuild)
 
     async def write(self, change: Callable[[Balancer], None] | None = None) -> None:
@@ -123,8 +123,8 @@ class TableWriter:
         """
         self._require_balancer()
         if change is not None:
-            self._changes.append(change)
-        await self._pending.request()
+            self._pending_changes.append(change)
+        await self._coalesced_write.request()
 
     async def set_task(self, task_id: TaskId, task: AttachedTask | None) -> None:
         """Write the entries of one of this node's tasks, or remove them; see `write`."""
@@ -150,9 +150,9 @@ class TableWriter:
         """
         sequence = -1
         while True:
-            view = await self._next_view(discovery, sequence)
+            view = await self._wait_for_view_or_deadline(discovery, sequence)
             if view is None:
-                await self._write_due()
+                await self._run_due_write()
                 continue
             sequence, self._view = view.sequence, view
             if self._balancer is None:
@@ -161,11 +161,13 @@ class TableWriter:
             else:
                 begin_s = self._clock.monotonic_s()
                 await self._apply_view(view)
-                took_s = self._clock.monotonic_s() - begin_s
-                pause_s = max(WRITE_PAUSE_S, took_s / WRITE_SHARE_MAX)
+                elapsed_s = self._clock.monotonic_s() - begin_s
+                pause_s = max(WRITE_PAUSE_S, elapsed_s / WRITE_SHARE_MAX)
                 await self._clock.sleep(min(pause_s, WRITE_PAUSE_MAX_S))
 
-    async def _next_view(self, discovery: Discovery, sequence: int) -> FactView | None:
+    async def _wait_for_view_or_deadline(
+        self, discovery: Discovery, sequence: int
+    ) -> FactView | None:
         """Return a newer view; None: a write is due before there is one."""
         due_at_s = min(
             math.inf if self._handover is None else self._handover.ends_s,
@@ -177,7 +179,7 @@ class TableWriter:
         results = await first_of(discovery.wait_view(sequence), self._clock.sleep(remaining_s))
         return results.get(0)
 
-    async def _write_due(self) -> None:
+    async def _run_due_write(self) -> None:
         """End the handover, or close the connections whose cleanup was deferred."""
         if self._handover is not None and self._clock.monotonic_s() >= self._handover.ends_s:
             await self.write(Balancer.end_handover)
@@ -197,8 +199,8 @@ class TableWriter:
         balancer = self._require_balancer()
 
         def write() -> None:
-            while self._changes:
-                self._changes.popleft()(balancer)
+            while self._pending_changes:
+                self._pending_changes.popleft()(balancer)
             balancer.write()
 
         try:

@@ -60,13 +60,13 @@ class TaskAddresses:
         """
         self._directory = directory
         self._host_ports = HostPorts(claims)
-        self._table = table
+        self._table_writer = table
         self._worker = worker
         self._clock = clock
-        self._resolv_conf = resolv_conf
+        self._render_resolv_conf = resolv_conf
         self._attachments: Attachments | None = None
-        self._adopted_early: dict[TaskId, str] = {}  # before the node knew its subnet
-        self._file_writer = CoalescedRun(self._write_file, asyncio.Lock())
+        self._pending_adoptions: dict[TaskId, str] = {}  # before the node knew its subnet
+        self._file_writer = CoalescedRun(self._write_attachments_file, asyncio.Lock())
 
     @property
     def subnet(self) -> str:
@@ -81,9 +81,9 @@ class TaskAddresses:
     async def load(self, subnet: str) -> None:
         """Switch to a subnet, loading the allocations that a previous daemon saved for it."""
         attachments = await self._worker.run(self._read_file, subnet)
-        for task_id, address in self._adopted_early.items():
+        for task_id, address in self._pending_adoptions.items():
             attachments = adopt_address(attachments, task_id, address)
-        self._attachments, self._adopted_early = attachments, {}
+        self._attachments, self._pending_adoptions = attachments, {}
 
     def reclaim_host_ports(self) -> None:
         """Claim the host-mode ports of all tasks, after a start of the daemon."""
@@ -107,19 +107,21 @@ class TaskAddresses:
         if isinstance(outcome, NoAddress):
             return AttachRefused(outcome.message, retryable=outcome.retryable)
         before = self._attachments.tasks.get(task.task_id)
-        held = before.ports if before is not None else ()
-        if not held:
-            taken = self._host_ports.take(task.slot.service_key, ports, self._attachments.tasks)
-            if isinstance(taken, AttachRefused):
-                return taken
-            held = taken
+        host_ports = before.ports if before is not None else ()
+        if not host_ports:
+            claim_result = self._host_ports.take(
+                task.slot.service_key, ports, self._attachments.tasks
+            )
+            if isinstance(claim_result, AttachRefused):
+                return claim_result
+            host_ports = claim_result
         local = local_task(outcome.address, template, parts)
-        attached = AttachedTask(task.slot.service_key, local, held)
+        attached = AttachedTask(task.slot.service_key, local, host_ports)
         tasks = {**self._attachments.tasks, task.task_id: attached}
         self._attachments = Attachments(outcome.pool, tasks)
         try:
             await self._file_writer.request()
-            await self._table.set_task(task.task_id, attached)
+            await self._table_writer.set_task(task.task_id, attached)
             resolv_conf = await self._write_resolv_conf(task, template)
         except DrayError:
             await self.release(task.task_id)
@@ -135,7 +137,7 @@ class TaskAddresses:
     async def adopt(self, task_id: TaskId, address: str) -> None:
         """Take the address that a running container holds; see `NodeNetwork.adopt`."""
         if self._attachments is None:
-            self._adopted_early[task_id] = address
+            self._pending_adoptions[task_id] = address
             return
         before = self._attachments
         self._attachments = adopt_address(before, task_id, address)
@@ -144,12 +146,12 @@ class TaskAddresses:
         tasks = self._attachments.tasks
         for other in {**before.tasks, **tasks}:
             if before.tasks.get(other) != tasks.get(other):
-                await self._table.set_task(other, tasks.get(other))
+                await self._table_writer.set_task(other, tasks.get(other))
         await self._file_writer.request()
 
     async def release(self, task_id: TaskId) -> None:
         """Give a task's address and ports back; see `NodeNetwork.release`."""
-        self._adopted_early.pop(task_id, None)
+        self._pending_adoptions.pop(task_id, None)
         if self._attachments is None or task_id not in self._attachments.pool.held:
             return
         task = self._attachments.tasks.get(task_id)
@@ -158,7 +160,7 @@ class TaskAddresses:
             self._host_ports.keep(task.service, self._attachments.tasks)
         with contextlib.suppress(FileNotFoundError):
             self._resolv_conf_path(task_id).unlink()
-        await self._table.set_task(task_id, None)
+        await self._table_writer.set_task(task_id, None)
         await self._file_writer.request()
 
     def _resolv_conf_path(self, task_id: TaskId) -> Path:
@@ -166,10 +168,10 @@ class TaskAddresses:
 
     async def _write_resolv_conf(self, task: TaskAssignment, template: TaskTemplate) -> str:
         """Return the path of the task's resolv.conf; empty: Docker makes it."""
-        if self._resolv_conf is None:
+        if self._render_resolv_conf is None:
             return ""
         path = self._resolv_conf_path(task.task_id)
-        content = self._resolv_conf(task, template, gateway(self.subnet)).encode()
+        content = self._render_resolv_conf(task, template, gateway(self.subnet)).encode()
 
         def write() -> None:
             make_directory(path.parent, 0o755)
@@ -183,7 +185,7 @@ class TaskAddresses:
         make_directory(self._directory)
         return unpack(read_file(self._directory / "addresses.json"), subnet)
 
-    async def _write_file(self) -> None:
+    async def _write_attachments_file(self) -> None:
         assert self._attachments is not None
         data = pack(self._attachments)
         await self._worker.run(write_file, self._directory / "addresses.json", data)

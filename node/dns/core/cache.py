@@ -34,8 +34,8 @@ __all__ = [
 
 RESPONSES_PER_CLIENT_MAX: Final = 8_192
 BYTES_MAX: Final = 64 * 2**20
-VARIANTS_BYTES_MAX: Final = 65_536  # of all variants of one answer; a larger one keeps fewer
-_OVERHEAD_BYTES: Final = 600  # of an answer: its places in the tables, the iterator, the tuple
+VARIANTS_BYTES_MAX: Final = 65_536  # total for one response; a larger one keeps fewer variants
+_ENTRY_OVERHEAD_BYTES: Final = 600  # per response: its table entries, iterator and tuple
 
 ResponseTable = dict[bytes, Iterator[bytes]]
 """Responses by query, both without the DNS id. `next` returns the next variant."""
@@ -69,14 +69,14 @@ class ResponseCache:
         answers_per_asker_max: int = RESPONSES_PER_CLIENT_MAX,
         bytes_max: int = BYTES_MAX,
     ) -> None:
-        self._answers_per_asker_max = answers_per_asker_max
+        self._responses_per_client_max = answers_per_asker_max
         self._bytes_max = bytes_max
-        self._by_client: dict[DnsClient, _ClientCache] = {}
-        self._dependants: dict[str, set[tuple[DnsClient, bytes]]] = {}
+        self._caches_by_client: dict[DnsClient, _ClientCache] = {}
+        self._queries_by_zone_key: dict[str, set[tuple[DnsClient, bytes]]] = {}
         self._size_bytes = 0
 
     def __len__(self) -> int:
-        return sum(len(shelf.ready) for shelf in self._by_client.values())
+        return sum(len(client_cache.ready) for client_cache in self._caches_by_client.values())
 
     @property
     def size_bytes(self) -> int:
@@ -100,24 +100,26 @@ class ResponseCache:
         """
         if not answer.is_reusable:
             return
-        self._drop(asker, query)
+        self._drop_response(asker, query)
         variants = tuple(_limit_variants(answer.variants))
-        size = sum(map(sys.getsizeof, variants)) + sys.getsizeof(query) + _OVERHEAD_BYTES
-        shelf = self._get_client_cache(asker)
-        sent: Iterator[bytes] = itertools.cycle(variants)
+        size = sum(map(sys.getsizeof, variants)) + sys.getsizeof(query) + _ENTRY_OVERHEAD_BYTES
+        client_cache = self._get_client_cache(asker)
+        variant_cycle: Iterator[bytes] = itertools.cycle(variants)
         if is_ahead:
-            shelf.ahead.add(query)
-            first = _yield_with_callback(next(sent), lambda: shelf.ahead.discard(query))
-            sent = itertools.chain(first, sent)
-        shelf.ready[query] = sent
-        shelf.kept[query] = (size, answer.keys)
-        shelf.size_bytes += size
+            client_cache.ahead.add(query)
+            first = _yield_with_callback(
+                next(variant_cycle), lambda: client_cache.ahead.discard(query)
+            )
+            variant_cycle = itertools.chain(first, variant_cycle)
+        client_cache.ready[query] = variant_cycle
+        client_cache.kept[query] = (size, answer.keys)
+        client_cache.size_bytes += size
         self._size_bytes += size
         if answer.is_brief:
-            shelf.brief.add(query)
+            client_cache.brief.add(query)
         for key in answer.keys:
-            self._dependants.setdefault(key, set()).add((asker, query))
-        self._evict(asker)
+            self._queries_by_zone_key.setdefault(key, set()).add((asker, query))
+        self._evict_over_limit(asker)
 
     def forget(self, keys: Iterable[str]) -> list[tuple[DnsClient, bytes]]:
         """Drop the responses that depend on any of these zone keys.
@@ -125,77 +127,77 @@ class ResponseCache:
         Returns:
             (client, query) for the dropped responses that were requested since they were built.
         """
-        asked: list[tuple[DnsClient, bytes]] = []
+        requested: list[tuple[DnsClient, bytes]] = []
         for key in keys:
-            for asker, query in tuple(self._dependants.get(key, ())):
-                if query not in self._by_client[asker].ahead:
-                    asked.append((asker, query))
-                self._drop(asker, query)
-        return asked
+            for asker, query in tuple(self._queries_by_zone_key.get(key, ())):
+                if query not in self._caches_by_client[asker].ahead:
+                    requested.append((asker, query))
+                self._drop_response(asker, query)
+        return requested
 
     def lacks(self, asker: DnsClient, query: bytes) -> bool:
-        """Return whether an asker that is known has no answer to a query."""
-        shelf = self._by_client.get(asker)
-        return shelf is not None and query not in shelf.ready
+        """Return whether a known client has no cached response to a query."""
+        client_cache = self._caches_by_client.get(asker)
+        return client_cache is not None and query not in client_cache.ready
 
     def drop_short_lived(self) -> None:
         """Drop the short-lived responses, which no zone key invalidates."""
-        for asker, shelf in self._by_client.items():
-            for query in tuple(shelf.brief):
-                self._drop(asker, query)
+        for asker, client_cache in self._caches_by_client.items():
+            for query in tuple(client_cache.brief):
+                self._drop_response(asker, query)
 
     def retain(self, askers: Iterable[DnsClient]) -> None:
         """Drop the entries of all clients except these."""
-        for asker in self._by_client.keys() - set(askers):
-            for query in tuple(self._by_client[asker].kept):
-                self._drop(asker, query)
-            del self._by_client[asker]
+        for asker in self._caches_by_client.keys() - set(askers):
+            for query in tuple(self._caches_by_client[asker].kept):
+                self._drop_response(asker, query)
+            del self._caches_by_client[asker]
 
     def _get_client_cache(self, asker: DnsClient) -> _ClientCache:
-        shelf = self._by_client.get(asker)
-        if shelf is None:
-            shelf = self._by_client[asker] = _ClientCache()
-        return shelf
+        client_cache = self._caches_by_client.get(asker)
+        if client_cache is None:
+            client_cache = self._caches_by_client[asker] = _ClientCache()
+        return client_cache
 
-    def _drop(self, asker: DnsClient, query: bytes) -> None:
-        shelf = self._by_client.get(asker)
-        if shelf is None or query not in shelf.kept:
+    def _drop_response(self, asker: DnsClient, query: bytes) -> None:
+        client_cache = self._caches_by_client.get(asker)
+        if client_cache is None or query not in client_cache.kept:
             return
-        size, keys = shelf.kept.pop(query)
-        del shelf.ready[query]
-        shelf.brief.discard(query)
-        shelf.ahead.discard(query)
-        shelf.size_bytes -= size
+        size, keys = client_cache.kept.pop(query)
+        del client_cache.ready[query]
+        client_cache.brief.discard(query)
+        client_cache.ahead.discard(query)
+        client_cache.size_bytes -= size
         self._size_bytes -= size
         for key in keys:
-            dependants = self._dependants[key]
+            dependants = self._queries_by_zone_key[key]
             dependants.discard((asker, query))
             if not dependants:
-                del self._dependants[key]
+                del self._queries_by_zone_key[key]
 
-    def _evict(self, asker: DnsClient) -> None:
-        shelf = self._by_client[asker]
-        if len(shelf.kept) > self._answers_per_asker_max:
-            self._drop(asker, next(iter(shelf.kept)))
+    def _evict_over_limit(self, asker: DnsClient) -> None:
+        client_cache = self._caches_by_client[asker]
+        if len(client_cache.kept) > self._responses_per_client_max:
+            self._drop_response(asker, next(iter(client_cache.kept)))
         while self._size_bytes > self._bytes_max:
-            largest = max(self._by_client, key=self._size_of)
-            self._drop(largest, next(iter(self._by_client[largest].kept)))
+            largest = max(self._caches_by_client, key=self._client_size_bytes)
+            self._drop_response(largest, next(iter(self._caches_by_client[largest].kept)))
 
-    def _size_of(self, asker: DnsClient) -> int:
-        return self._by_client[asker].size_bytes
+    def _client_size_bytes(self, asker: DnsClient) -> int:
+        return self._caches_by_client[asker].size_bytes
 
 
-def _yield_with_callback(variant: bytes, note: Callable[[], None]) -> Iterator[bytes]:
-    """Yield one variant, calling `note` when it is requested."""
-    note()
+def _yield_with_callback(variant: bytes, on_request: Callable[[], None]) -> Iterator[bytes]:
+    """Yield one variant, calling `on_request` when it is requested."""
+    on_request()
     yield variant
 
 
 def _limit_variants(variants: tuple[bytes, ...]) -> Iterator[bytes]:
     """Yield variants without their ids, up to the per-response limit but at least one."""
     remaining_bytes = VARIANTS_BYTES_MAX
-    for at, variant in enumerate(variants):
+    for index, variant in enumerate(variants):
         remaining_bytes -= len(variant)
-        if at and remaining_bytes < 0:
+        if index and remaining_bytes < 0:
             return
         yield variant[2:]

@@ -31,7 +31,7 @@ ServiceUpdate = tuple[ServiceKey, ServiceFacts | None, list[int | EndpointView]]
 An endpoint is its index in the previous update, or its value if it is new or changed.
 """
 
-_NO_REVISION: Final = ServiceRevision(0)  # the zone does not ask for it
+_NO_REVISION: Final = ServiceRevision(0)  # the zone does not use revisions
 
 
 class DeltaEncoder:
@@ -53,20 +53,23 @@ class DeltaEncoder:
         if facts is None:
             self._endpoints.pop(service, None)
             return service, None, []
-        before = self._endpoints.get(service, ())
-        indexes = {_identity(endpoint_view): place for place, endpoint_view in enumerate(before)}
-        now = self._endpoints[service] = view.endpoints(service)
+        previous = self._endpoints.get(service, ())
+        indexes = {
+            _endpoint_key(endpoint_view): position
+            for position, endpoint_view in enumerate(previous)
+        }
+        current = self._endpoints[service] = view.endpoints(service)
         endpoints: list[int | EndpointView] = []
-        for endpoint_view in now:
-            index = indexes.get(_identity(endpoint_view))
+        for endpoint_view in current:
+            index = indexes.get(_endpoint_key(endpoint_view))
             endpoints.append(
-                endpoint_view if index is None or before[index] != endpoint_view else index
+                endpoint_view if index is None or previous[index] != endpoint_view else index
             )
         addresses = ServiceFacts(_NO_REVISION, vip=facts.vip, static=facts.static)
         return service, addresses, endpoints
 
 
-def _identity(view: EndpointView) -> tuple[NodeId, TaskId]:
+def _endpoint_key(view: EndpointView) -> tuple[NodeId, TaskId]:
     """Return the key that identifies an endpoint within its service."""
     return (view.node_id, view.endpoint.task_id)
 
@@ -94,9 +97,9 @@ class ViewReplica:
         if addresses is None:
             self._services.pop(service, None)
         else:
-            before = self.endpoints(service)
-            now = tuple(before[item] if isinstance(item, int) else item for item in endpoints)
-            self._services[service] = (addresses, now)
+            previous = self.endpoints(service)
+            current = tuple(previous[item] if isinstance(item, int) else item for item in endpoints)
+            self._services[service] = (addresses, current)
         return service
 
     def set_members(self, members: tuple[Member, ...]) -> None:

@@ -84,8 +84,8 @@ class Entry:
 def entry_of(view: FactView, service: ServiceKey) -> Entry | None:
     """Build a service's entry from a view.
 
-    None when no node publishes it, or when its names cannot be names in DNS: the cluster makes no
-    such names, but facts come from other machines.
+    Returns None if no node publishes the service, or if its names are not valid in DNS. The cluster
+    never creates such names, but facts come from other nodes.
     """
     facts = view.service(service)
     is_nameable = dns_label(service.service) and is_project_name(service.project)
@@ -94,14 +94,14 @@ def entry_of(view: FactView, service: ServiceKey) -> Entry | None:
     endpoints = view.endpoints(service)
     aliases: set[tuple[str, str]] = set()
     networks: set[str] = set()
-    seen: tuple[object, object] | None = None
+    last_shared: tuple[object, object] | None = None
     for endpoint_view in endpoints:
         # The endpoints of one revision share both tuples, so most of them are seen once.
         shared = (endpoint_view.endpoint.aliases, endpoint_view.endpoint.networks)
-        if shared != seen:
+        if shared != last_shared:
             aliases.update((network, alias.lower()) for network, alias in shared[0])
             networks.update(shared[1])
-            seen = shared
+            last_shared = shared
     return Entry(
         service,
         facts.vip,
@@ -131,18 +131,18 @@ class Index:
 
     def put(self, entry: Entry) -> Entry | None:
         """Store a service's entry; return the previous one, or None."""
-        before = self.services.get(entry.key)
-        named = (before.aliases, before.networks) if before is not None else None
-        if named != (entry.aliases, entry.networks):
-            self._move_names(before, entry)
-        gone = set(before.addresses()) if before is not None else set()
-        new = set(entry.addresses())
-        for address in gone - new:
-            _discard(self.by_address, address, entry.key)
-        for address in new - gone:
+        previous = self.services.get(entry.key)
+        previous_names = (previous.aliases, previous.networks) if previous is not None else None
+        if previous_names != (entry.aliases, entry.networks):
+            self._reindex_names(previous, entry)
+        old_addresses = set(previous.addresses()) if previous is not None else set()
+        new_addresses = set(entry.addresses())
+        for address in old_addresses - new_addresses:
+            _discard_from_index(self.by_address, address, entry.key)
+        for address in new_addresses - old_addresses:
             self.by_address.setdefault(address, set()).add(entry.key)
         self.services[entry.key] = entry
-        return before
+        return previous
 
     def take(self, service: ServiceKey) -> Entry | None:
         """Remove a service; return its entry, or None."""
@@ -150,27 +150,27 @@ class Index:
         if entry is not None:
             self._remove_names(entry)
             for address in entry.addresses():
-                _discard(self.by_address, address, service)
+                _discard_from_index(self.by_address, address, service)
         return entry
 
     def named(self, project: str, text: str) -> list[Entry]:
         """Return the services that have this name or alias in their project, in order."""
-        return self._entries(self.by_name.get((project, text)))
+        return self._sorted_entries(self.by_name.get((project, text)))
 
     def on_network(self, network: str, text: str) -> list[Entry]:
         """Return the services that have this name or alias on a network, in order."""
-        return self._entries(self.by_alias.get((network, text)))
+        return self._sorted_entries(self.by_alias.get((network, text)))
 
     def at(self, address: str) -> list[Entry]:
         """Return the services that have this address, or an endpoint that does, in order."""
-        return self._entries(self.by_address.get(address))
+        return self._sorted_entries(self.by_address.get(address))
 
-    def _entries(self, keys: set[ServiceKey] | None) -> list[Entry]:
+    def _sorted_entries(self, keys: set[ServiceKey] | None) -> list[Entry]:
         return [self.services[key] for key in sorted(keys)] if keys else []
 
-    def _move_names(self, before: Entry | None, entry: Entry) -> None:
-        if before is not None:
-            self._remove_names(before)
+    def _reindex_names(self, previous: Entry | None, entry: Entry) -> None:
+        if previous is not None:
+            self._remove_names(previous)
         for text in entry.names():
             self.by_name.setdefault((entry.key.project, text), set()).add(entry.key)
         for pair in entry.on_networks():
@@ -178,12 +178,12 @@ class Index:
 
     def _remove_names(self, entry: Entry) -> None:
         for text in entry.names():
-            _discard(self.by_name, (entry.key.project, text), entry.key)
+            _discard_from_index(self.by_name, (entry.key.project, text), entry.key)
         for pair in entry.on_networks():
-            _discard(self.by_alias, pair, entry.key)
+            _discard_from_index(self.by_alias, pair, entry.key)
 
 
-def _discard(index: dict[_K, set[ServiceKey]], key: _K, service: ServiceKey) -> None:
+def _discard_from_index(index: dict[_K, set[ServiceKey]], key: _K, service: ServiceKey) -> None:
     """Remove a service from one index key, and delete the key if it becomes empty."""
     services = index.get(key)
     if services is not None:

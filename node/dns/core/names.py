@@ -35,8 +35,8 @@ ZONE: Final = "dray.internal"
 ZONE_LABELS: Final[Labels] = ("dray", "internal")
 NODE: Final = "node"  # names of nodes are below it; a project of this name loses its short names
 TASKS: Final = "tasks"  # before a service's name: all its replicas, also where it has a VIP
-_V4_LABELS: Final = 4
-_V6_LABELS: Final = 32
+_IPV4_REVERSE_LABEL_COUNT: Final = 4
+_IPV6_REVERSE_LABEL_COUNT: Final = 32
 
 
 def text_of(labels: Labels) -> str:
@@ -55,15 +55,14 @@ def service_short_names(service: str) -> frozenset[str]:
 
 
 def stack_names(text: str) -> Iterator[tuple[str, str]]:
-    """Yield the (project, service) pairs that a name in Swarm's form, `shop_web`, may stand for.
+    """Yield the (project, service) pairs that a Swarm-style name, `shop_web`, may stand for.
 
-    Services of Swarm have no dot in their names, so no name with one is read so: most names of the
-    outside world have it.
+    Swarm service names contain no dots, so names with one (most external names) yield nothing.
     """
-    at = text.find("_", 1) if "." not in text else -1
-    while 0 < at < len(text) - 1:
-        yield text[:at], text[at + 1 :]
-        at = text.find("_", at + 1)
+    index = text.find("_", 1) if "." not in text else -1
+    while 0 < index < len(text) - 1:
+        yield text[:index], text[index + 1 :]
+        index = text.find("_", index + 1)
 
 
 def service_name(project: str, service: str) -> Labels:
@@ -84,10 +83,12 @@ def node_name(name: str) -> Labels:
 def reverse_address(labels: Labels) -> str | None:
     """Return the address that a name below in-addr.arpa or ip6.arpa stands for, or None."""
     parts = labels[-3::-1]
-    if labels[-2:] == ("in-addr", "arpa") and len(parts) == _V4_LABELS:
+    if labels[-2:] == ("in-addr", "arpa") and len(parts) == _IPV4_REVERSE_LABEL_COUNT:
         text = ".".join(parts)
-    elif labels[-2:] == ("ip6", "arpa") and len(parts) == _V6_LABELS:
-        text = ":".join("".join(parts[at : at + 4]) for at in range(0, _V6_LABELS, 4))
+    elif labels[-2:] == ("ip6", "arpa") and len(parts) == _IPV6_REVERSE_LABEL_COUNT:
+        text = ":".join(
+            "".join(parts[index : index + 4]) for index in range(0, _IPV6_REVERSE_LABEL_COUNT, 4)
+        )
     else:
         return None
     try:

@@ -10,9 +10,9 @@ from typing import Final
 
 __all__ = ["BURST", "CLIENTS_MAX", "RATE_PER_S", "ClientRateLimiter"]
 
-RATE_PER_S: Final = 2_000.0  # a few hundredths of a processor's time
-BURST: Final = 5_000.0  # a client that starts and looks thousands of names up
-CLIENTS_MAX: Final = 4_096  # buckets; the one unused for longest goes first, and so is full again
+RATE_PER_S: Final = 2_000.0  # a few percent of one CPU
+BURST: Final = 5_000.0  # allows a starting client to look up thousands of names
+CLIENTS_MAX: Final = 4_096  # buckets; the least recently used is evicted, which refills it
 
 
 class ClientRateLimiter:
@@ -32,10 +32,10 @@ class ClientRateLimiter:
 
     def allows(self, client: str, now_s: float) -> bool:
         """Return whether a client may make one more query now, and count it if so."""
-        level, at_s = self._buckets.pop(client, (self._burst, now_s))
-        level = min(self._burst, level + (now_s - at_s) * self._rate_per_s)
-        is_allowed = level >= 1.0
-        self._buckets[client] = (level - 1.0 if is_allowed else level, now_s)
+        tokens, updated_at_s = self._buckets.pop(client, (self._burst, now_s))
+        tokens = min(self._burst, tokens + (now_s - updated_at_s) * self._rate_per_s)
+        is_allowed = tokens >= 1.0
+        self._buckets[client] = (tokens - 1.0 if is_allowed else tokens, now_s)
         if len(self._buckets) > self._clients_max:
             self._buckets.popitem(last=False)
         return is_allowed

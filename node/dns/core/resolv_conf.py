@@ -36,7 +36,7 @@ LINES_MAX: Final = 1_000
 # External names may take `UPSTREAM_TIMEOUT_S`. In glibc the timeout is per attempt, and the last
 # one on the line applies: five attempts, one per second. In musl it covers all attempts, and the
 # first one applies: five attempts within five seconds.
-_OPTIONS: Final = ("ndots:1", "timeout:5", "timeout:1", "attempts:5")
+_DEFAULT_RESOLVER_OPTIONS: Final = ("ndots:1", "timeout:5", "timeout:1", "attempts:5")
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,9 +65,11 @@ def parse_resolv_conf(text: str) -> HostResolvConf:
 
 def upstreams_of(machine: HostResolvConf, own: Iterable[HostPort]) -> tuple[HostPort, ...]:
     """Return the upstream servers: the host's name servers, except our own addresses."""
-    ours = {(address.host, address.port) for address in own}
+    own_addresses = {(address.host, address.port) for address in own}
     return tuple(
-        HostPort(host, DNS_PORT) for host in machine.nameservers if (host, DNS_PORT) not in ours
+        HostPort(host, DNS_PORT)
+        for host in machine.nameservers
+        if (host, DNS_PORT) not in own_addresses
     )
 
 
@@ -96,8 +98,10 @@ def container_resolv_conf(
     )
     if search and search != ["."]:
         lines.append(f"search {' '.join(search)}")
-    named = {option.partition(":")[0] for option in dns_opt}
-    kept = [option for option in _OPTIONS if option.partition(":")[0] not in named]
+    overridden = {option.partition(":")[0] for option in dns_opt}
+    kept = [
+        option for option in _DEFAULT_RESOLVER_OPTIONS if option.partition(":")[0] not in overridden
+    ]
     lines.append(f"options {' '.join((*kept, *dns_opt))}")
     return "".join(f"{line}\n" for line in lines)
 

@@ -44,20 +44,18 @@ __all__ = [
     "resolve",
 ]
 
-TTL_S: Final = 1  # seconds that any answer of the zone may be kept
-VARIANTS_MAX: Final = 64  # orders of one answer that are kept ready
-ADDRESS_CACHE_SIZE: Final = (
-    65_536  # addresses: those of all endpoints of a cluster of the stated size
-)
-_COSTLY_VARIANTS_MAX: Final = 8  # of answers whose records differ in length, unless not all fit
+TTL_S: Final = 1  # of every response from the zone
+VARIANTS_MAX: Final = 64  # cached record orders per response
+ADDRESS_CACHE_SIZE: Final = 65_536  # enough for every endpoint of the largest supported cluster
+_VARIABLE_LENGTH_VARIANTS_MAX: Final = 8  # more only if the records do not all fit in one
 _REFUSED_TYPES: Final = frozenset({RType.ANY, RType.AXFR, RType.IXFR})
 _SRV_PRIORITY: Final = 0
 _SRV_WEIGHT: Final = 1
-_LOOPBACK: Final = ("127.0.0.1", "::1")
+_LOOPBACK_ADDRESSES: Final = ("127.0.0.1", "::1")
 
 
 class Rng(Protocol):
-    """What draws the order of addresses; `random.Random` is one."""
+    """Shuffles addresses; `random.Random` implements it."""
 
     def shuffle(self, x: MutableSequence[Any]) -> None:
         """Put a list into random order."""
@@ -83,7 +81,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """The name is not the zone's: ask upstream.
+    """The name is outside the zone, so the query goes to an upstream server.
 
     Attributes:
         query: The query.
@@ -112,12 +110,12 @@ def resolve(
         return build_error_response(query, RCode.REFUSED, size_bytes_max)
     if query.labels and query.labels[-1] in ("localhost", "invalid"):
         return _resolve_special_name(query, size_bytes_max)
-    found = zone.find(query.labels, asker)
-    if found.is_ours:
-        return _build_response(query, found, rng, size_bytes_max)
+    lookup = zone.find(query.labels, asker)
+    if lookup.is_ours:
+        return _build_response(query, lookup, rng, size_bytes_max)
     if asker.has_servers or not query.is_recursion_desired:
         return build_error_response(query, RCode.REFUSED, size_bytes_max)
-    return Forward(query, found.keys)
+    return Forward(query, lookup.keys)
 
 
 def build_error_response(query: Query, code: RCode, size_bytes_max: int) -> Answer:
@@ -126,29 +124,35 @@ def build_error_response(query: Query, code: RCode, size_bytes_max: int) -> Answ
     return Answer((data,), is_brief=True, is_reusable=query.is_reusable)
 
 
-def _encode_records(found: LookupResult, rtype: int) -> list[bytes]:
+def _encode_records(lookup: LookupResult, rtype: int) -> list[bytes]:
     """Return the records of a type at a name, on the wire, owned by the question's name."""
     if rtype == RType.A:
-        return [_A_HEAD + data for data in map(_pack_address, found.addresses) if len(data) == 4]
+        return [
+            _A_RECORD_PREFIX + data
+            for data in map(_pack_address, lookup.addresses)
+            if len(data) == 4
+        ]
     if rtype == RType.AAAA:
         return [
-            _AAAA_HEAD + data for data in map(_pack_address, found.addresses) if len(data) == 16
+            _AAAA_RECORD_PREFIX + data
+            for data in map(_pack_address, lookup.addresses)
+            if len(data) == 16
         ]
     if rtype == RType.SRV:
-        datas = [_srv_data(srv) for srv in found.ports]
+        rdatas = [_encode_srv_rdata(srv) for srv in lookup.ports]
     elif rtype == RType.PTR:
-        datas = [name_bytes(pointer) for pointer in found.pointers]
-    elif rtype == RType.SOA and found.name == ZONE_LABELS:
-        datas = [_SOA_DATA]
+        rdatas = [name_bytes(pointer) for pointer in lookup.pointers]
+    elif rtype == RType.SOA and lookup.name == ZONE_LABELS:
+        rdatas = [_SOA_RDATA]
     else:
-        datas = []
-    return [Record(rtype, TTL_S, data).on_wire() for data in datas]
+        rdatas = []
+    return [Record(rtype, TTL_S, data).on_wire() for data in rdatas]
 
 
-def _build_response(query: Query, found: LookupResult, rng: Rng, size_bytes_max: int) -> Answer:
-    wires = _encode_records(found, query.rtype) if found.exists else []
-    if not wires:
-        code = RCode.NOERROR if found.exists else RCode.NXDOMAIN
+def _build_response(query: Query, lookup: LookupResult, rng: Rng, size_bytes_max: int) -> Answer:
+    encoded_records = _encode_records(lookup, query.rtype) if lookup.exists else []
+    if not encoded_records:
+        code = RCode.NOERROR if lookup.exists else RCode.NXDOMAIN
         variants: tuple[bytes, ...] = (
             render(
                 query,
@@ -159,18 +163,20 @@ def _build_response(query: Query, found: LookupResult, rng: Rng, size_bytes_max:
             ),
         )
     else:
-        if found.turns:
-            wires = _encode_records(dataclasses.replace(found, addresses=found.turns), query.rtype)
-        rng.shuffle(wires)
-        variants = _build_variants(query, found, wires, size_bytes_max)
-    return Answer(variants, found.keys, found.is_node, query.is_reusable)
+        if lookup.turns:
+            encoded_records = _encode_records(
+                dataclasses.replace(lookup, addresses=lookup.turns), query.rtype
+            )
+        rng.shuffle(encoded_records)
+        variants = _build_variants(query, lookup, encoded_records, size_bytes_max)
+    return Answer(variants, lookup.keys, lookup.is_node, query.is_reusable)
 
 
 def _build_variants(
-    query: Query, found: LookupResult, wires: list[bytes], size_bytes_max: int
+    query: Query, lookup: LookupResult, encoded_records: list[bytes], size_bytes_max: int
 ) -> tuple[bytes, ...]:
     """Return the answer in different orders: rotations, so that each record is first equally."""
-    additional = _encode_additional(found) if query.rtype == RType.SRV else ()
+    additional = _encode_additional_records(lookup) if query.rtype == RType.SRV else ()
 
     def rendered(order: list[bytes]) -> bytes:
         return render(
@@ -182,33 +188,39 @@ def _build_variants(
             size_bytes_max=size_bytes_max,
         )
 
-    if found.turns:
-        count = min(len(wires), VARIANTS_MAX)
-        turns = [len(wires) * n // count for n in range(count)]
-        return tuple(rendered(list(dict.fromkeys(wires[at:] + wires[:at]))) for at in turns)
-    first = rendered(wires)
-    if len(wires) == 1:
+    if lookup.turns:
+        count = min(len(encoded_records), VARIANTS_MAX)
+        rotations = [len(encoded_records) * n // count for n in range(count)]
+        return tuple(
+            rendered(list(dict.fromkeys(encoded_records[at:] + encoded_records[:at])))
+            for at in rotations
+        )
+    first = rendered(encoded_records)
+    if len(encoded_records) == 1:
         return (first,)
     if is_truncated(first) or query.rtype not in (RType.A, RType.AAAA):
         # Enough of them that each record is in one.
-        fit = max(1, answer_count(first))
-        count = min(len(wires), max(_COSTLY_VARIANTS_MAX, -(-len(wires) // fit)))
-        steps = [len(wires) * n // count for n in range(1, count)]
-        return (first, *(rendered(wires[at:] + wires[:at]) for at in steps))
+        records_per_response = max(1, answer_count(first))
+        count = min(
+            len(encoded_records),
+            max(_VARIABLE_LENGTH_VARIANTS_MAX, -(-len(encoded_records) // records_per_response)),
+        )
+        steps = [len(encoded_records) * n // count for n in range(1, count)]
+        return (first, *(rendered(encoded_records[at:] + encoded_records[:at]) for at in steps))
     # All records have one length: a rotation is a slice of them written twice.
     start = HEADER_BYTES + len(query.question)
-    size = len(wires[0])
-    end = start + size * len(wires)
+    size = len(encoded_records[0])
+    end = start + size * len(encoded_records)
     head, twice, tail = first[:start], first[start:end] * 2, first[end:]
-    count = min(len(wires), VARIANTS_MAX)
-    at_bytes = [len(wires) * n // count * size for n in range(count)]
+    count = min(len(encoded_records), VARIANTS_MAX)
+    at_bytes = [len(encoded_records) * n // count * size for n in range(count)]
     return tuple(head + twice[at : at + end - start] + tail for at in at_bytes)
 
 
-def _encode_additional(found: LookupResult) -> tuple[bytes, ...]:
+def _encode_additional_records(lookup: LookupResult) -> tuple[bytes, ...]:
     """Return the addresses of the targets of service records, each once."""
     records: dict[bytes, None] = {}
-    for srv in found.ports:
+    for srv in lookup.ports:
         owner = name_bytes(srv.target)
         for address in filter(None, (srv.address, srv.address6)):
             data = _pack_address(address)
@@ -219,8 +231,8 @@ def _encode_additional(found: LookupResult) -> tuple[bytes, ...]:
 
 def _resolve_special_name(query: Query, size_bytes_max: int) -> Answer:
     is_local = query.labels[-1] == "localhost"
-    found = LookupResult(addresses=_LOOPBACK if is_local else ())
-    records = _encode_records(found, query.rtype)
+    lookup = LookupResult(addresses=_LOOPBACK_ADDRESSES if is_local else ())
+    records = _encode_records(lookup, query.rtype)
     code = RCode.NOERROR if is_local else RCode.NXDOMAIN
     return Answer(
         (render(query, code, records, size_bytes_max=size_bytes_max),),
@@ -230,22 +242,22 @@ def _resolve_special_name(query: Query, size_bytes_max: int) -> Answer:
 
 @functools.lru_cache(ADDRESS_CACHE_SIZE)
 def _pack_address(address: str) -> bytes:
-    """Return an address on the wire. Parsing it is half of the work of an answer that is made."""
+    """Return a packed address. Cached, because parsing is half the cost of a cache miss."""
     return ipaddress.ip_address(address).packed
 
 
-def _srv_data(srv: Srv) -> bytes:
+def _encode_srv_rdata(srv: Srv) -> bytes:
     return struct.pack("!HHH", _SRV_PRIORITY, _SRV_WEIGHT, srv.port) + name_bytes(srv.target)
 
 
-def _soa_data() -> bytes:
-    """Return the zone's SOA record: the zone is its own server and nobody transfers it."""
+def _encode_soa_rdata() -> bytes:
+    """Return the zone's SOA data. The zone is its own name server and is never transferred."""
     names = name_bytes(ZONE_LABELS) + name_bytes(("hostmaster", *ZONE_LABELS))
     serial, refresh_s, retry_s, expire_s, negative_s = 1, 60, 60, 60, TTL_S
     return names + struct.pack("!IIIII", serial, refresh_s, retry_s, expire_s, negative_s)
 
 
-_SOA_DATA: Final = _soa_data()
-_SOA_RECORD: Final = Record(RType.SOA, TTL_S, _SOA_DATA, name_bytes(ZONE_LABELS)).on_wire()
-_A_HEAD: Final = Record(RType.A, TTL_S, bytes(4)).on_wire()[:-4]
-_AAAA_HEAD: Final = Record(RType.AAAA, TTL_S, bytes(16)).on_wire()[:-16]
+_SOA_RDATA: Final = _encode_soa_rdata()
+_SOA_RECORD: Final = Record(RType.SOA, TTL_S, _SOA_RDATA, name_bytes(ZONE_LABELS)).on_wire()
+_A_RECORD_PREFIX: Final = Record(RType.A, TTL_S, bytes(4)).on_wire()[:-4]
+_AAAA_RECORD_PREFIX: Final = Record(RType.AAAA, TTL_S, bytes(16)).on_wire()[:-16]

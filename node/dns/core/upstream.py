@@ -63,18 +63,18 @@ TTL_MIN_S: Final = 1
 NEGATIVE_TTL_MAX_S: Final = 30
 FAILURE_TTL_S: Final = 1  # how long a failure is cached
 SERVE_STALE_S: Final = (
-    3_600  # how long after its end an answer is used while all upstreams fail (RFC 8767)
+    3_600  # how long an expired response is served while all upstreams fail (RFC 8767)
 )
 CACHE_ENTRIES_MAX: Final = 8_192  # answers
 CACHE_BYTES_MAX: Final = 16 * 2**20
 
-_COUNTS: Final = struct.Struct("!HHHH")
-_TTL: Final = struct.Struct("!I")
-_RD: Final = 0x0100
-_CD: Final = 0x0010
-_CNAME: Final = 5
-_POINTER: Final = 0xC000  # compression pointer to an earlier name in the message
-_POINTER_END: Final = 0x4000  # pointers cannot reach offsets from here on
+_SECTION_COUNTS: Final = struct.Struct("!HHHH")
+_TTL_FIELD: Final = struct.Struct("!I")
+_RD_FLAG: Final = 0x0100
+_CD_FLAG: Final = 0x0010
+_CNAME_TYPE: Final = 5
+_COMPRESSION_POINTER_FLAG: Final = 0xC000  # compression pointer to an earlier name in the message
+_COMPRESSION_OFFSET_LIMIT: Final = 0x4000  # pointers cannot reach offsets from here on
 # The golden ratio: the fractional parts of its multiples are evenly spread for any count.
 _GOLDEN_RATIO: Final = 0.618_033_988_749_895
 
@@ -102,9 +102,9 @@ class Rejected(enum.Enum):
     """Why an upstream response is rejected."""
 
     NOT_THE_ANSWER = 1
-    """Malformed, or no answer to this question: perhaps a forgery. Wait on."""
+    """Malformed, or not a response to this question: possibly spoofed. Keep waiting."""
     TRUNCATED = 2
-    """Ask again over TCP."""
+    """Retry over TCP."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +147,7 @@ def question_of(query: Query) -> Question:
 
 def question_bytes(question: Question, ident: int) -> bytes:
     """Return the query to send upstream."""
-    flags = _RD | (_CD if question.is_checking_disabled else 0)
+    flags = _RD_FLAG | (_CD_FLAG if question.is_checking_disabled else 0)
     opt = b""
     if question.has_edns:
         opt = opt_record(Edns(UDP_BYTES_MAX, is_dnssec=question.is_dnssec))
@@ -162,7 +162,7 @@ def accept(question: Question, ident: int, data: bytes, source: str) -> Upstream
         message = dns.message.from_wire(data)
     except (dns.exception.DNSException, ValueError):
         return Rejected.NOT_THE_ANSWER
-    if not _is_answer(message, question, ident):
+    if not _is_response_to(message, question, ident):
         return Rejected.NOT_THE_ANSWER
     if message.flags & dns.flags.TC:
         return Rejected.TRUNCATED
@@ -172,15 +172,15 @@ def accept(question: Question, ident: int, data: bytes, source: str) -> Upstream
     message.flags |= dns.flags.RA
     message.set_rcode(dns.rcode.Rcode(code if code < 16 else RCode.SERVFAIL))
     try:
-        written = message.to_wire(max_size=TCP_BYTES_MAX)
+        encoded = message.to_wire(max_size=TCP_BYTES_MAX)
     except (dns.exception.DNSException, ValueError):
         return Rejected.NOT_THE_ANSWER
-    offsets = ttl_offsets(written)
+    offsets = ttl_offsets(encoded)
     assert offsets is not None, "what dnspython writes is whole"
-    is_large = len(written) + EDNS_BYTES > UDP_BYTES_MIN
-    records = tuple(_records(message.answer)) if is_large else ()
+    is_large = len(encoded) + EDNS_BYTES > UDP_BYTES_MIN
+    records = tuple(_iter_uncompressed_records(message.answer)) if is_large else ()
     return UpstreamResponse(
-        written, tuple(offsets), int(message.rcode()), _ttl_s(message), source, records
+        encoded, tuple(offsets), int(message.rcode()), _response_ttl_s(message), source, records
     )
 
 
@@ -204,16 +204,16 @@ def adapt_response(
         records = _encode_compressed(kept.records, query, ttl_s, turn)
         return render(query, RCode(kept.code), records, size_bytes_max=size_bytes_max)
     if len(kept.data) + len(opt) > size_bytes_max:
-        head = _header(kept.data, query, is_truncated=True)
-        return head + _COUNTS.pack(1, 0, 0, bool(opt)) + query.question + opt
-    counts = list(_COUNTS.unpack_from(kept.data, 4))
+        head = _encode_id_and_flags(kept.data, query, is_truncated=True)
+        return head + _SECTION_COUNTS.pack(1, 0, 0, bool(opt)) + query.question + opt
+    counts = list(_SECTION_COUNTS.unpack_from(kept.data, 4))
     counts[3] += bool(opt)
     body = bytearray(kept.data)
     for at in kept.ttl_at:
-        _TTL.pack_into(body, at, min(ttl_s, _TTL.unpack_from(body, at)[0]))
+        _TTL_FIELD.pack_into(body, at, min(ttl_s, _TTL_FIELD.unpack_from(body, at)[0]))
     rest = body[HEADER_BYTES + len(query.question) :]
-    head = _header(kept.data, query, is_truncated=False)
-    return head + _COUNTS.pack(*counts) + query.question + rest + opt
+    head = _encode_id_and_flags(kept.data, query, is_truncated=False)
+    return head + _SECTION_COUNTS.pack(*counts) + query.question + rest + opt
 
 
 def failure(query: Query, size_bytes_max: int) -> bytes:
@@ -227,7 +227,7 @@ class UpstreamCache:
     def __init__(
         self, *, kept_max: int = CACHE_ENTRIES_MAX, bytes_max: int = CACHE_BYTES_MAX
     ) -> None:
-        self._kept_max = kept_max
+        self._entries_max = kept_max
         self._bytes_max = bytes_max
         self._entries: collections.OrderedDict[Question, tuple[UpstreamResponse, float]] = (
             collections.OrderedDict()
@@ -259,11 +259,11 @@ class UpstreamCache:
         self._drop(question)
         self._entries[question] = (kept, now_s + kept.ttl_s)
         self._size_bytes += len(kept.data)
-        while len(self._entries) > self._kept_max or self._size_bytes > self._bytes_max:
+        while len(self._entries) > self._entries_max or self._size_bytes > self._bytes_max:
             self._drop(next(iter(self._entries)))
 
     def clear(self) -> None:
-        """Drop all: other servers may answer otherwise."""
+        """Drop all entries, because other servers may respond differently."""
         self._entries.clear()
         self._size_bytes = 0
 
@@ -273,7 +273,7 @@ class UpstreamCache:
             self._size_bytes -= len(entry[0].data)
 
 
-def _records(answer: list[dns.rrset.RRset]) -> Iterator[Record]:
+def _iter_uncompressed_records(answer: list[dns.rrset.RRset]) -> Iterator[Record]:
     """Yield the records of an answer, all names uncompressed."""
     for rrset in answer:
         owner = _to_wire(rrset.name)
@@ -283,9 +283,9 @@ def _records(answer: list[dns.rrset.RRset]) -> Iterator[Record]:
 
 def _to_wire(part: dns.name.Name | dns.rdata.Rdata) -> bytes:
     """Return a part of a record on the wire."""
-    written = part.to_wire()
-    assert written is not None, "it is returned where no file is given"
-    return written
+    encoded = part.to_wire()
+    assert encoded is not None, "it is returned where no file is given"
+    return encoded
 
 
 def _encode_compressed(
@@ -295,31 +295,38 @@ def _encode_compressed(
 
     Repeated owner names become compression pointers, so a third more addresses fit.
     """
-    aliases = [record for record in records if record.rtype == _CNAME]
-    others = [record for record in records if record.rtype != _CNAME]
+    aliases = [record for record in records if record.rtype == _CNAME_TYPE]
+    others = [record for record in records if record.rtype != _CNAME_TYPE]
     first = int(turn * _GOLDEN_RATIO % 1 * len(others))
     offsets = {query.question[:-4].lower(): HEADER_BYTES}
     at = HEADER_BYTES + len(query.question)
     for record in itertools.chain(aliases, others[first:], others[:first]):
         offset = offsets.get(record.owner.lower())
-        owner = record.owner if offset is None else struct.pack("!H", _POINTER | offset)
+        owner = (
+            record.owner
+            if offset is None
+            else struct.pack("!H", _COMPRESSION_POINTER_FLAG | offset)
+        )
         wire = Record(record.rtype, min(ttl_s, record.ttl_s), record.data, owner).on_wire()
         at += len(wire)
-        if record.rtype == _CNAME and at < _POINTER_END:
+        if record.rtype == _CNAME_TYPE and at < _COMPRESSION_OFFSET_LIMIT:
             offsets[record.data.lower()] = at - len(record.data)
         yield wire
 
 
-def _is_answer(message: dns.message.Message, question: Question, ident: int) -> bool:
+def _is_response_to(message: dns.message.Message, question: Question, ident: int) -> bool:
     if message.id != ident or not message.flags & dns.flags.QR or len(message.question) != 1:
         return False
-    asked = message.question[0]
-    labels = tuple(label.lower().decode("latin-1") for label in asked.name.labels[:-1])
-    is_plain = message.opcode() == dns.opcode.QUERY and asked.rdclass == IN
-    return is_plain and (labels, asked.rdtype) == (question.labels, question.rtype)
+    echoed_question = message.question[0]
+    labels = tuple(label.lower().decode("latin-1") for label in echoed_question.name.labels[:-1])
+    is_standard_query = message.opcode() == dns.opcode.QUERY and echoed_question.rdclass == IN
+    return is_standard_query and (labels, echoed_question.rdtype) == (
+        question.labels,
+        question.rtype,
+    )
 
 
-def _ttl_s(message: dns.message.Message) -> int:
+def _response_ttl_s(message: dns.message.Message) -> int:
     """Return a response's TTL: its shortest record's or, if negative, its SOA's (RFC 2308)."""
     code = int(message.rcode())
     if code not in (RCode.NOERROR, RCode.NXDOMAIN):
@@ -332,7 +339,11 @@ def _ttl_s(message: dns.message.Message) -> int:
     return TTL_MIN_S
 
 
-def _header(data: bytes, query: Query, *, is_truncated: bool) -> bytes:
+def _encode_id_and_flags(data: bytes, query: Query, *, is_truncated: bool) -> bytes:
     (flags,) = struct.unpack_from("!H", data, 2)
-    flags = (flags & ~(_RD | _CD)) | (query.flags & (_RD | _CD)) | (0x0200 if is_truncated else 0)
+    flags = (
+        (flags & ~(_RD_FLAG | _CD_FLAG))
+        | (query.flags & (_RD_FLAG | _CD_FLAG))
+        | (0x0200 if is_truncated else 0)
+    )
     return struct.pack("!HH", query.ident, flags)

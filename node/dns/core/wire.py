@@ -54,21 +54,23 @@ EDNS_BYTES: Final = 11  # of the OPT record of an answer
 IN: Final = 1
 
 _HEADER: Final = struct.Struct("!HHHHHH")
-_QUESTION_END: Final = struct.Struct("!HH")
-_RECORD: Final = struct.Struct("!HHIH")
-_OPT: Final = struct.Struct("!BHHBBHH")
+_QUESTION_TYPE_AND_CLASS: Final = struct.Struct("!HH")
+_RECORD_HEADER: Final = struct.Struct("!HHIH")
+_OPT_RECORD: Final = struct.Struct("!BHHBBHH")
 _OPT_TYPE: Final = 41
-_QR: Final = 0x8000
-_OPCODE: Final = 0x7800
-_AA: Final = 0x0400
-_TC: Final = 0x0200
-_RD: Final = 0x0100
-_RA: Final = 0x0080
-_CD: Final = 0x0010
-_DO: Final = 0x8000
-_TO_QUESTION: Final = b"\xc0\x0c"  # compressed: the name right after the header
-_POINTER: Final = 0xC0
-_ADDITIONAL_MAX: Final = 8  # records after the question of a query: an OPT, perhaps a signature
+_QR_FLAG: Final = 0x8000
+_OPCODE_MASK: Final = 0x7800
+_AA_FLAG: Final = 0x0400
+_TC_FLAG: Final = 0x0200
+_RD_FLAG: Final = 0x0100
+_RA_FLAG: Final = 0x0080
+_CD_FLAG: Final = 0x0010
+_DNSSEC_OK_FLAG: Final = 0x8000
+_POINTER_TO_QUESTION_NAME: Final = b"\xc0\x0c"  # compressed: the name right after the header
+_COMPRESSION_POINTER_FLAG: Final = 0xC0
+_ADDITIONAL_RECORDS_MAX: Final = (
+    8  # records after the question of a query: an OPT, perhaps a signature
+)
 
 
 class RType(enum.IntEnum):
@@ -140,7 +142,7 @@ class Query:
     @property
     def is_recursion_desired(self) -> bool:
         """Whether others may be asked for the answer (RD)."""
-        return bool(self.flags & _RD)
+        return bool(self.flags & _RD_FLAG)
 
     @property
     def is_reusable(self) -> bool:
@@ -150,7 +152,7 @@ class Query:
     @property
     def is_checking_disabled(self) -> bool:
         """Whether the client checks signatures itself (CD)."""
-        return bool(self.flags & _CD)
+        return bool(self.flags & _CD_FLAG)
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,13 +187,13 @@ class Record:
 
     def on_wire(self) -> bytes:
         """Return the whole record."""
-        fixed = _RECORD.pack(self.rtype, IN, self.ttl_s, len(self.data))
-        return (self.owner or _TO_QUESTION) + fixed + self.data
+        fixed = _RECORD_HEADER.pack(self.rtype, IN, self.ttl_s, len(self.data))
+        return (self.owner or _POINTER_TO_QUESTION_NAME) + fixed + self.data
 
 
 def is_truncated(answer: bytes) -> bool:
     """Return whether a response has the truncation (TC) flag."""
-    return bool(answer[2] & _TC >> 8)
+    return bool(answer[2] & _TC_FLAG >> 8)
 
 
 def answer_count(answer: bytes) -> int:
@@ -200,7 +202,7 @@ def answer_count(answer: bytes) -> int:
 
 
 def name_bytes(labels: Labels) -> bytes:
-    """Return a name on the wire, uncompressed. Its limits are the caller's to keep."""
+    """Encode a name without compression. The caller must respect the length limits."""
     parts = []
     for label in labels:
         raw = label.encode("latin-1")
@@ -213,8 +215,8 @@ def name_bytes(labels: Labels) -> bytes:
 
 def opt_record(edns: Edns, code: RCode = RCode.NOERROR) -> bytes:
     """Return our OPT record for a peer that sent `edns`."""
-    flags = _DO if edns.is_dnssec else 0
-    return _OPT.pack(0, _OPT_TYPE, UDP_BYTES_MAX, code >> 4, 0, flags, 0)
+    flags = _DNSSEC_OK_FLAG if edns.is_dnssec else 0
+    return _OPT_RECORD.pack(0, _OPT_TYPE, UDP_BYTES_MAX, code >> 4, 0, flags, 0)
 
 
 def parse_query(data: bytes) -> Query | Malformed:
@@ -222,18 +224,18 @@ def parse_query(data: bytes) -> Query | Malformed:
     if len(data) < HEADER_BYTES:
         return Malformed(None, "no header")
     ident, flags, questions, answers, authorities, additional = _HEADER.unpack_from(data)
-    if flags & _QR:
+    if flags & _QR_FLAG:
         return Malformed(None, "not a query but an answer")
-    if flags & _OPCODE:
+    if flags & _OPCODE_MASK:
         return Malformed(error_answer(data, RCode.NOTIMP), "no plain query")
-    if questions != 1 or answers or authorities or additional > _ADDITIONAL_MAX:
+    if questions != 1 or answers or authorities or additional > _ADDITIONAL_RECORDS_MAX:
         return Malformed(error_answer(data, RCode.FORMERR), "not one question")
     name = _parse_name(data)
     if name is None:
         return Malformed(error_answer(data, RCode.FORMERR), "no name")
     labels, end = name
-    rtype, rclass = _QUESTION_END.unpack_from(data, end)
-    end += _QUESTION_END.size
+    rtype, rclass = _QUESTION_TYPE_AND_CLASS.unpack_from(data, end)
+    end += _QUESTION_TYPE_AND_CLASS.size
     edns = _parse_edns(data, end, additional)
     if isinstance(edns, str):
         return Malformed(error_answer(data, RCode.FORMERR), edns)
@@ -243,8 +245,8 @@ def parse_query(data: bytes) -> Query | Malformed:
 def error_answer(data: bytes, code: RCode) -> bytes:
     """Return a header-only error response to a message that has at least a header."""
     ident, flags = struct.unpack_from("!HH", data)
-    kept = flags & (_OPCODE | _RD | _CD)
-    return _HEADER.pack(ident, _QR | _RA | kept | code, 0, 0, 0, 0)
+    kept = flags & (_OPCODE_MASK | _RD_FLAG | _CD_FLAG)
+    return _HEADER.pack(ident, _QR_FLAG | _RA_FLAG | kept | code, 0, 0, 0, 0)
 
 
 def limit_bytes(query: Query) -> int:
@@ -291,8 +293,8 @@ def render(
                 break
             remaining_bytes -= len(record)
             kept[section].append(record)
-    flags = _QR | _RA | (query.flags & (_RD | _CD)) | (code & 0xF)
-    flags |= (_AA if is_authoritative else 0) | (_TC if is_truncated else 0)
+    flags = _QR_FLAG | _RA_FLAG | (query.flags & (_RD_FLAG | _CD_FLAG)) | (code & 0xF)
+    flags |= (_AA_FLAG if is_authoritative else 0) | (_TC_FLAG if is_truncated else 0)
     counts = (len(kept[0]), len(kept[1]), len(kept[2]) + bool(opt))
     header = _HEADER.pack(query.ident, flags, 1, *counts)
     return b"".join((header, query.question, *kept[0], *kept[1], *kept[2], opt))
@@ -306,65 +308,65 @@ def ttl_offsets(data: bytes) -> list[int] | None:
     if len(data) < HEADER_BYTES:
         return None
     _, _, questions, *counts = _HEADER.unpack_from(data)
-    at: int | None = HEADER_BYTES
+    offset: int | None = HEADER_BYTES
     for _ in range(questions):
-        at = _skip_name(data, at)
-        at = None if at is None else at + _QUESTION_END.size
+        offset = _skip_name(data, offset)
+        offset = None if offset is None else offset + _QUESTION_TYPE_AND_CLASS.size
     offsets: list[int] = []
     for _ in range(sum(counts)):
-        at = _skip_name(data, at)
-        if at is None or at + _RECORD.size > len(data):
+        offset = _skip_name(data, offset)
+        if offset is None or offset + _RECORD_HEADER.size > len(data):
             return None
-        rtype, _, _, length = _RECORD.unpack_from(data, at)
+        rtype, _, _, length = _RECORD_HEADER.unpack_from(data, offset)
         if rtype != _OPT_TYPE:
-            offsets.append(at + 4)
-        at += _RECORD.size + length
-    return offsets if at == len(data) else None
+            offsets.append(offset + 4)
+        offset += _RECORD_HEADER.size + length
+    return offsets if offset == len(data) else None
 
 
 def _parse_name(data: bytes) -> tuple[Labels, int] | None:
     """Return the question's name and its end offset, or None if it is invalid or truncated."""
     labels: list[str] = []
-    at = HEADER_BYTES
-    end_max = min(len(data) - _QUESTION_END.size, HEADER_BYTES + NAME_BYTES_MAX)
-    while at < end_max:
-        length = data[at]
-        at += 1
+    offset = HEADER_BYTES
+    end_max = min(len(data) - _QUESTION_TYPE_AND_CLASS.size, HEADER_BYTES + NAME_BYTES_MAX)
+    while offset < end_max:
+        length = data[offset]
+        offset += 1
         if length == 0:
-            return tuple(labels), at
-        if length > LABEL_BYTES_MAX or at + length >= end_max:
+            return tuple(labels), offset
+        if length > LABEL_BYTES_MAX or offset + length >= end_max:
             return None
-        labels.append(data[at : at + length].lower().decode("latin-1"))
-        at += length
+        labels.append(data[offset : offset + length].lower().decode("latin-1"))
+        offset += length
     return None
 
 
-def _parse_edns(data: bytes, at: int, additional: int) -> Edns | str | None:
+def _parse_edns(data: bytes, offset: int, additional: int) -> Edns | str | None:
     """Return the OPT record among the additional ones, None without one, or what is wrong."""
     edns: Edns | None = None
-    position: int | None = at
+    position: int | None = offset
     for _ in range(additional):
         start = position
         position = _skip_name(data, position)
-        if start is None or position is None or position + _RECORD.size > len(data):
+        if start is None or position is None or position + _RECORD_HEADER.size > len(data):
             return "cut short"
-        rtype, size, flags, length = _RECORD.unpack_from(data, position)
-        position += _RECORD.size + length
+        rtype, size, flags, length = _RECORD_HEADER.unpack_from(data, position)
+        position += _RECORD_HEADER.size + length
         if rtype != _OPT_TYPE:
             continue
         if edns is not None or data[start] != 0:
             return "not one OPT record at the root"
-        edns = Edns(size, flags >> 16 & 0xFF, bool(flags & _DO), length > 0)
+        edns = Edns(size, flags >> 16 & 0xFF, bool(flags & _DNSSEC_OK_FLAG), length > 0)
     return edns if position == len(data) else "bytes after the end, or too few"
 
 
-def _skip_name(data: bytes, at: int | None) -> int | None:
+def _skip_name(data: bytes, offset: int | None) -> int | None:
     """Return where the name ends that begins at `at`, or None when it does not end."""
-    while at is not None and at < len(data):
-        length = data[at]
+    while offset is not None and offset < len(data):
+        length = data[offset]
         if length == 0:
-            return at + 1
-        if length >= _POINTER:
-            return at + 2
-        at = at + 1 + length if length <= LABEL_BYTES_MAX else None
+            return offset + 1
+        if length >= _COMPRESSION_POINTER_FLAG:
+            return offset + 2
+        offset = offset + 1 + length if length <= LABEL_BYTES_MAX else None
     return None

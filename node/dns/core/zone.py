@@ -177,15 +177,15 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True)
-class _Nodes:
+class _NodeIndex:
     """Members by name and by address."""
 
     by_name: Mapping[str, Member]
     by_address: Mapping[str, Member]
 
 
-_Lookup: TypeAlias = Callable[[str, str, DnsClient, set[str]], list[Entry]]
-"""Returns the services that a text is a name of in a project, for an asker; adds the keys."""
+_ServiceLookupFn: TypeAlias = Callable[[str, str, DnsClient, set[str]], list[Entry]]
+"""Returns the services with a name in a project that a client sees, and adds the keys."""
 
 
 class Zone:
@@ -193,10 +193,10 @@ class Zone:
 
     def __init__(self, config: ZoneConfig) -> None:
         self._node_id = config.node_id
-        self._ranges = [ipaddress.ip_network(text) for text in config.ranges if text]
+        self._cluster_cidrs = [ipaddress.ip_network(text) for text in config.ranges if text]
         self._index = Index()
         self.view: FactView | None = None
-        self._nodes: _Nodes | None = None
+        self._node_index: _NodeIndex | None = None
         self._local_clients: dict[ServiceKey, dict[str, DnsClient]] = {}
 
     def update(self, view: FactView) -> Change:
@@ -204,10 +204,10 @@ class Zone:
         return self.take(view, self.changed(view))
 
     def changed(self, view: FactView) -> tuple[ServiceKey, ...]:
-        """Return the services to `take` of a newer view: all, when views cannot tell which."""
+        """Return the services that changed in a newer view, or all if the view cannot tell."""
         changed = view.changed_since(self.view.sequence) if self.view is not None else None
         if changed is None:
-            self._nodes = None
+            self._node_index = None
             return (*(self._index.services.keys() - set(view.services())), *view.services())
         return tuple(changed)
 
@@ -220,14 +220,14 @@ class Zone:
         keys: set[str] = set()
         are_clients_changed = False
         for service in services:
-            touched, is_own = self._replace(service, view)
-            keys |= touched
+            changed_keys, is_own = self._replace(service, view)
+            keys |= changed_keys
             are_clients_changed |= is_own
         return Change(frozenset(keys), are_clients_changed)
 
     def refresh_nodes(self) -> None:
         """Invalidate the node name cache; views do not report which members changed."""
-        self._nodes = None
+        self._node_index = None
 
     def local_clients(self) -> dict[str, DnsClient]:
         """Return the client identity for each address of this node's published endpoints."""
@@ -254,17 +254,19 @@ class Zone:
                 asker's project, or the zone, has.
             asker: Who asks.
         """
-        found = self._find(labels, asker, self._lookup)
+        found = self._find_name(labels, asker, self._lookup_services)
         if found.exists or not asker.project or not any("_" in label for label in labels):
             return found
-        in_stack = self._find(labels, asker, self._lookup_swarm_name)
-        result = in_stack if in_stack.exists else found
-        return dataclasses.replace(result, keys=found.keys | in_stack.keys)
+        swarm_result = self._find_name(labels, asker, self._lookup_swarm_name)
+        result = swarm_result if swarm_result.exists else found
+        return dataclasses.replace(result, keys=found.keys | swarm_result.keys)
 
-    def _find(self, labels: Labels, asker: DnsClient, lookup: _Lookup) -> LookupResult:
-        inside = strip_zone_suffix(labels)
-        if inside is not None:
-            return self._find_in_zone(inside, labels, asker, lookup)
+    def _find_name(
+        self, labels: Labels, asker: DnsClient, lookup: _ServiceLookupFn
+    ) -> LookupResult:
+        relative_labels = strip_zone_suffix(labels)
+        if relative_labels is not None:
+            return self._find_in_zone(relative_labels, labels, asker, lookup)
         address = reverse_address(labels)
         if address is not None:
             return self._find_reverse(address, labels, asker)
@@ -283,19 +285,19 @@ class Zone:
     def _replace(self, service: ServiceKey, view: FactView) -> tuple[set[str], bool]:
         """Update one service; return its old and new keys, and whether local clients changed."""
         entry = entry_of(view, service)
-        before = self._index.take(service) if entry is None else self._index.put(entry)
-        if entry == before:
+        previous = self._index.take(service) if entry is None else self._index.put(entry)
+        if entry == previous:
             return set(), False
-        keys = set(before.keys()) if before is not None else set()
+        keys = set(previous.keys()) if previous is not None else set()
         if entry is not None:
             keys.update(entry.keys())
-        clients = self._build_clients(entry) if entry is not None else {}
+        clients = self._build_local_clients(entry) if entry is not None else {}
         old = self._local_clients.pop(service, {})
         if clients:
             self._local_clients[service] = clients
         return keys, clients != old
 
-    def _build_clients(self, entry: Entry) -> dict[str, DnsClient]:
+    def _build_local_clients(self, entry: Entry) -> dict[str, DnsClient]:
         clients: dict[str, DnsClient] = {}
         for view in entry.endpoints:
             # With host networking an endpoint shares the host's address with other clients.
@@ -306,61 +308,63 @@ class Zone:
                         clients[address] = asker
         return clients
 
-    def _members(self) -> _Nodes:
-        if self._nodes is None:
+    def _members(self) -> _NodeIndex:
+        if self._node_index is None:
             by_name: dict[str, Member] = {}
             by_address: dict[str, Member] = {}
-            known = [] if self.view is None else list(self.view.members())
-            for member in sorted(known, key=_rank):
+            members = [] if self.view is None else list(self.view.members())
+            for member in sorted(members, key=_member_precedence):
                 is_nameable = bool(member.name) and dns_label(member.name) == member.name
                 if is_nameable and member.state is not MemberState.LEFT:
                     by_name[member.name] = by_address[member.address] = member
-            self._nodes = _Nodes(by_name, by_address)
-        return self._nodes
+            self._node_index = _NodeIndex(by_name, by_address)
+        return self._node_index
 
     # ---- lookups
 
     def _find_in_zone(
-        self, inside: Labels, labels: Labels, asker: DnsClient, lookup: _Lookup
+        self, relative_labels: Labels, labels: Labels, asker: DnsClient, lookup: _ServiceLookupFn
     ) -> LookupResult:
-        """Look up a name in the zone; `inside` is its labels without the zone suffix."""
-        if any("." in label for label in inside):
+        """Look up a name in the zone; `relative_labels` lacks the zone suffix."""
+        if any("." in label for label in relative_labels):
             return LookupResult(exists=False, name=labels)
-        if not inside or inside in ((NODE,), (asker.project,)):
-            return LookupResult(name=(*inside, *ZONE_LABELS))
-        if len(inside) == 1:
+        if not relative_labels or relative_labels in ((NODE,), (asker.project,)):
+            return LookupResult(name=(*relative_labels, *ZONE_LABELS))
+        if len(relative_labels) == 1:
             return LookupResult(exists=False, name=labels)
-        name = (*inside, *ZONE_LABELS)
-        if inside[1:] == (NODE,):
-            member = self._members().by_name.get(inside[0])
+        name = (*relative_labels, *ZONE_LABELS)
+        if relative_labels[1:] == (NODE,):
+            member = self._members().by_name.get(relative_labels[0])
             if member is not None:
                 return LookupResult(name=name, addresses=(member.address,), is_node=True)
-        found = self._find_in_project(inside[:-1], inside[-1], asker, lookup)
-        return dataclasses.replace(found, name=name, is_node=inside[-1] == NODE)
+        found = self._find_in_project(relative_labels[:-1], relative_labels[-1], asker, lookup)
+        return dataclasses.replace(found, name=name, is_node=relative_labels[-1] == NODE)
 
     def _find_in_project(
-        self, parts: Labels, project: str, asker: DnsClient, lookup: _Lookup
+        self, parts: Labels, project: str, asker: DnsClient, lookup: _ServiceLookupFn
     ) -> LookupResult:
         """Look up a name in a project; an exact service name wins over any prefix."""
         keys: set[str] = set()
         text = ".".join(parts)
         entries = lookup(text, project, asker, keys)
         if entries:
-            return _service_result(entries, text, asker, keys)
+            return _build_service_result(entries, text, asker, keys)
         text = ".".join(parts[1:])
         if text and (parts[0] == TASKS or parts[0].isdecimal()):
             entries = lookup(text, project, asker, keys)
             if entries and parts[0] == TASKS:
-                return _tasks_result(entries, text, asker, keys)
+                return _build_tasks_result(entries, text, asker, keys)
             if entries:
-                return _slot_result(entries, text, int(parts[0]), asker, keys)
+                return _build_slot_result(entries, text, int(parts[0]), asker, keys)
         text = ".".join(parts[2:])
         if text and parts[0].startswith("_") and parts[1].startswith("_"):
             entries = lookup(text, project, asker, keys)
-            return _srv_result(entries, text, (parts[0][1:], parts[1][1:]), asker, keys)
+            return _build_srv_result(entries, text, (parts[0][1:], parts[1][1:]), asker, keys)
         return LookupResult(frozenset(keys), exists=False)
 
-    def _lookup(self, text: str, project: str, asker: DnsClient, keys: set[str]) -> list[Entry]:
+    def _lookup_services(
+        self, text: str, project: str, asker: DnsClient, keys: set[str]
+    ) -> list[Entry]:
         """Return the services with this name in a project that the client sees; add the keys."""
         keys.add(name_key(text, project))
         if project != asker.project:
@@ -369,7 +373,7 @@ class Zone:
             if text in service_short_names(alias):
                 keys.add(name_key(service.service.lower(), service.project))
                 linked = self._index.services.get(service)
-                if linked is not None and _is_visible(linked, asker):
+                if linked is not None and _is_service_visible(linked, asker):
                     return [linked]
         entries = [e for e in self._index.named(project, text) if _is_name_visible(e, text, asker)]
         if entries:
@@ -393,7 +397,7 @@ class Zone:
             entries += [
                 entry
                 for entry in self._index.named(owner, service)
-                if service in entry.texts and _is_visible(entry, asker)
+                if service in entry.texts and _is_service_visible(entry, asker)
             ]
         return sorted(entries, key=lambda entry: entry.key.project != asker.project)[:1]
 
@@ -403,23 +407,23 @@ class Zone:
         names: list[Labels] = []
         for entry in self._index.at(address):
             project, service = entry.key.project, entry.key.service
-            is_own = entry.vip == address or _has_static(entry, address, asker)
-            if is_own and _is_visible(entry, asker):
+            is_own = entry.vip == address or _has_static_address(entry, address, asker)
+            if is_own and _is_service_visible(entry, asker):
                 names.append(service_name(project, service))
-            seen = (
+            selection = (
                 _select_endpoints(entry, entry.endpoints, asker)
-                if _is_visible(entry, asker)
+                if _is_service_visible(entry, asker)
                 else None
             )
-            for judged in seen.judged if seen is not None else ():
+            for judged in selection.judged if selection is not None else ():
                 endpoint = judged.view.endpoint
-                is_there = address in (endpoint.address, endpoint.address6)
-                if is_there and judged.reason != ANOTHER_NETWORK:
+                has_address = address in (endpoint.address, endpoint.address6)
+                if has_address and judged.reason != ANOTHER_NETWORK:
                     names.append(slot_name(project, service, endpoint.slot.slot))
         if names:
             return LookupResult(keys, name=labels, pointers=tuple(dict.fromkeys(names)))
         parsed = ipaddress.ip_address(address)
-        if any(parsed in network for network in self._ranges):
+        if any(parsed in network for network in self._cluster_cidrs):
             return LookupResult(keys, exists=False, name=labels)
         member = self._members().by_address.get(address)
         if member is not None:
@@ -427,7 +431,7 @@ class Zone:
         return LookupResult(keys, is_ours=False, exists=False, name=labels)
 
 
-def _rank(member: Member) -> tuple[bool, int]:
+def _member_precedence(member: Member) -> tuple[bool, int]:
     """Rank members that share a name or address: the greater wins."""
     return (member.state is not MemberState.DEAD, member.life)
 
@@ -438,7 +442,7 @@ def _intern_client(project: str, networks: tuple[str, ...]) -> DnsClient:
     return DnsClient(project, frozenset(networks))
 
 
-def _has_static(entry: Entry, address: str, asker: DnsClient) -> bool:
+def _has_static_address(entry: Entry, address: str, asker: DnsClient) -> bool:
     """Return whether `address` is a service's static address on one of the client's networks."""
     return any(
         static_address == address and (asker.networks is None or network in asker.networks)
@@ -446,7 +450,7 @@ def _has_static(entry: Entry, address: str, asker: DnsClient) -> bool:
     )
 
 
-def _is_visible(entry: Entry, asker: DnsClient) -> bool:
+def _is_service_visible(entry: Entry, asker: DnsClient) -> bool:
     """Return whether a service is visible to a client."""
     if asker.networks is None:
         return True
@@ -458,7 +462,7 @@ def _is_visible(entry: Entry, asker: DnsClient) -> bool:
 def _is_name_visible(entry: Entry, text: str, asker: DnsClient) -> bool:
     """Return whether a service's name or alias is visible to a client."""
     if text in entry.texts:
-        return _is_visible(entry, asker)
+        return _is_service_visible(entry, asker)
     if asker.networks is None:
         return True
     return any((network, text) in entry.aliases for network in asker.networks)
@@ -484,14 +488,14 @@ def _endpoints_for_name(entry: Entry, text: str, asker: DnsClient) -> tuple[Endp
     return named or entry.endpoints  # on these networks it is no alias, but Swarm's name
 
 
-def _addresses(views: Iterable[EndpointView]) -> list[str]:
+def _endpoint_addresses(views: Iterable[EndpointView]) -> list[str]:
     return [a for view in views for a in (view.endpoint.address, view.endpoint.address6) if a]
 
 
-def _service_result(
+def _build_service_result(
     entries: list[Entry], text: str, asker: DnsClient, keys: set[str]
 ) -> LookupResult:
-    considered = [
+    matches = [
         ServiceMatch(
             entry.key,
             entry.vip,
@@ -500,52 +504,54 @@ def _service_result(
         for entry in entries
     ]
     addresses: list[str] = []
-    for match in considered:
+    for match in matches:
         addresses += (
-            [match.vip] if match.vip else _addresses(repeat_by_weight(match.selection.used))
+            [match.vip]
+            if match.vip
+            else _endpoint_addresses(repeat_by_weight(match.selection.used))
         )
-    return _lookup_result(keys, addresses, considered)
+    return _build_address_result(keys, addresses, matches)
 
 
-def _tasks_result(
+def _build_tasks_result(
     entries: list[Entry], text: str, asker: DnsClient, keys: set[str]
 ) -> LookupResult:
-    considered = [
+    matches = [
         ServiceMatch(
             entry.key, "", _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker)
         )
         for entry in entries
     ]
     addresses = [
-        a for match in considered for a in _addresses(repeat_by_weight(match.selection.used))
+        a for match in matches for a in _endpoint_addresses(repeat_by_weight(match.selection.used))
     ]
-    found = _lookup_result(keys, addresses, considered)
+    found = _build_address_result(keys, addresses, matches)
     if asker == HOST_CLIENT and found.turns:
         return dataclasses.replace(found, addresses=found.turns, turns=())
     return found
 
 
-def _slot_result(
+def _build_slot_result(
     entries: list[Entry], text: str, slot: int, asker: DnsClient, keys: set[str]
 ) -> LookupResult:
-    considered: list[ServiceMatch] = []
+    matches: list[ServiceMatch] = []
     for entry in entries:
         views = _endpoints_for_name(entry, text, asker)
         slot_selection = _select_endpoints(
             entry, (v for v in views if v.endpoint.slot.slot == slot), asker
         )
         if any(judged.reason != ANOTHER_NETWORK for judged in slot_selection.judged):
-            considered.append(
+            matches.append(
                 ServiceMatch(
                     entry.key,
                     "",
                     _drop_if_node_lost(slot_selection, _select_endpoints(entry, views, asker)),
                 )
             )
-    if not considered:
+    if not matches:
         return LookupResult(frozenset(keys), exists=False)
-    addresses = [a for match in considered for a in _addresses(match.selection.used)]
-    return _lookup_result(keys, addresses, considered)
+    addresses = [a for match in matches for a in _endpoint_addresses(match.selection.used)]
+    return _build_address_result(keys, addresses, matches)
 
 
 def _drop_if_node_lost(slot_selection: Selection, service_selection: Selection) -> Selection:
@@ -562,15 +568,15 @@ def _drop_if_node_lost(slot_selection: Selection, service_selection: Selection) 
     return Selection((), judged, is_last_resort=False)
 
 
-def _srv_result(
+def _build_srv_result(
     entries: list[Entry], text: str, port: tuple[str, str], asker: DnsClient, keys: set[str]
 ) -> LookupResult:
     """Return the service records of a port, by (name, protocol)."""
     records: list[Srv] = []
-    considered: list[ServiceMatch] = []
+    matches: list[ServiceMatch] = []
     for entry in entries:
         selection = _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker)
-        considered.append(ServiceMatch(entry.key, "", selection))
+        matches.append(ServiceMatch(entry.key, "", selection))
         for view in selection.used:
             endpoint = view.endpoint
             target = slot_name(entry.key.project, entry.key.service, endpoint.slot.slot)
@@ -581,11 +587,11 @@ def _srv_result(
             ]
     exists = bool(records)
     return LookupResult(
-        frozenset(keys), exists=exists, ports=tuple(records), considered=tuple(considered)
+        frozenset(keys), exists=exists, ports=tuple(records), considered=tuple(matches)
     )
 
 
-def _lookup_result(
+def _build_address_result(
     keys: set[str], addresses: list[str], considered: list[ServiceMatch]
 ) -> LookupResult:
     unique = tuple(dict.fromkeys(addresses))

@@ -15,7 +15,7 @@ __all__ = ["ITEMS_MAX", "BroadcastQueue", "pack_items", "sends_max"]
 
 ITEMS_MAX: Final = 1_024  # when it is full, the item that was sent most often is dropped
 SCANNED_ITEMS_MAX: Final = 64  # items tried for one datagram
-DUPLICATE_WEIGHT: Final = 0.5  # of a send: with a whole one, one update in fifty waits for a digest
+DUPLICATE_WEIGHT: Final = 0.5  # of a send; at 1.0, one update in fifty needs anti-entropy
 
 
 def sends_max(members: int, factor: int) -> int:
@@ -42,28 +42,28 @@ class BroadcastQueue:
     """Items by subject, the least sent first. A newer item about a subject replaces the older."""
 
     def __init__(self) -> None:
-        self._items: OrderedDict[object, tuple[bytes, float]] = OrderedDict()
+        self._items_by_subject: OrderedDict[object, tuple[bytes, float]] = OrderedDict()
 
     def __len__(self) -> int:
-        return len(self._items)
+        return len(self._items_by_subject)
 
     def has(self, subject: object) -> bool:
         """Return whether an item about this subject is still to be sent."""
-        return subject in self._items
+        return subject in self._items_by_subject
 
     def put(self, subject: object, item: bytes) -> None:
-        """Spread an item from now on."""
-        self._items.pop(subject, None)
-        if len(self._items) >= ITEMS_MAX:
-            self._items.popitem()
-        self._items[subject] = (item, 0)
-        self._items.move_to_end(subject, last=False)
+        """Queue an item for broadcast, replacing any older one about its subject."""
+        self._items_by_subject.pop(subject, None)
+        if len(self._items_by_subject) >= ITEMS_MAX:
+            self._items_by_subject.popitem()
+        self._items_by_subject[subject] = (item, 0)
+        self._items_by_subject.move_to_end(subject, last=False)
 
     def heard(self, subject: object) -> None:
-        """Count that a peer sent us the same item: some know it already."""
-        known = self._items.get(subject)
-        if known is not None:
-            self._items[subject] = (known[0], known[1] + DUPLICATE_WEIGHT)
+        """Record that a peer sent the same item, so it needs fewer retransmissions."""
+        entry = self._items_by_subject.get(subject)
+        if entry is not None:
+            self._items_by_subject[subject] = (entry[0], entry[1] + DUPLICATE_WEIGHT)
 
     def take(self, room_bytes: int, times_max: int) -> list[bytes]:
         """Return items that fit, and count them as sent once more.
@@ -74,7 +74,7 @@ class BroadcastQueue:
         """
         chosen: list[object] = []
         taken: list[bytes] = []
-        for scanned, (subject, (item, _)) in enumerate(self._items.items()):
+        for scanned, (subject, (item, _)) in enumerate(self._items_by_subject.items()):
             if scanned >= SCANNED_ITEMS_MAX or room_bytes < 0:
                 break
             if len(item) <= room_bytes:
@@ -82,7 +82,7 @@ class BroadcastQueue:
                 taken.append(item)
                 room_bytes -= len(item)
         for subject in chosen:
-            item, times = self._items.pop(subject)
-            if times + 1 < times_max:
-                self._items[subject] = (item, times + 1)
+            item, send_count = self._items_by_subject.pop(subject)
+            if send_count + 1 < times_max:
+                self._items_by_subject[subject] = (item, send_count + 1)
         return taken

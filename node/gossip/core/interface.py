@@ -173,7 +173,7 @@ class Join:
 
 @dataclass(frozen=True, slots=True)
 class Leave:
-    """Command: tell the peers that this node goes away on purpose."""
+    """Command: announce to the peers that this node is leaving."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,7 +235,7 @@ class OpenStream:
 
 @dataclass(frozen=True, slots=True)
 class AnswerStream:
-    """Send one message, of at most `STREAM_MESSAGE_BYTES_MAX`, to the peer that asked on it."""
+    """Send the response to a peer's TCP request; at most `STREAM_MESSAGE_BYTES_MAX`."""
 
     stream_id: int
     data: bytes
@@ -377,7 +377,7 @@ class Core(Protocol):
         ...
 
     def neighbour(self) -> Member | None:
-        """Return the next living member on the ring of ids, whose machine this node watches."""
+        """Return the next live member on the ring of ids, whose host this node monitors."""
         ...
 
     def evidence(self, now_s: float) -> tuple[WitnessEvidence, ...]:

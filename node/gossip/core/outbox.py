@@ -48,33 +48,33 @@ class Timers:
     """
 
     def __init__(self) -> None:
-        self._armed: dict[TimerKey, tuple[int, float]] = {}
+        self._armed_timers: dict[TimerKey, tuple[int, float]] = {}
         self._generation = 0
 
     def __len__(self) -> int:
-        return len(self._armed)
+        return len(self._armed_timers)
 
     def is_armed(self, kind: str, about: str = "") -> bool:
         """Return whether a timer is to fire."""
-        return TimerKey(kind, about) in self._armed
+        return TimerKey(kind, about) in self._armed_timers
 
     def arm(self, kind: str, about: str, at_s: float) -> ArmTimer:
         """Return the effect that arms a timer, in place of an earlier one."""
         key = TimerKey(kind, about)
         self._generation += 1
-        self._armed[key] = (self._generation, at_s)
+        self._armed_timers[key] = (self._generation, at_s)
         return ArmTimer(key, self._generation, at_s)
 
     def disarm(self, kind: str, about: str = "") -> None:
         """Ignore a timer when it fires."""
-        self._armed.pop(TimerKey(kind, about), None)
+        self._armed_timers.pop(TimerKey(kind, about), None)
 
     def take(self, fired: TimerFired) -> float | None:
         """Return when a timer that fired was due, and forget it; None: it is to be ignored."""
-        armed = self._armed.get(fired.key)
+        armed = self._armed_timers.get(fired.key)
         if armed is None or armed[0] != fired.generation:
             return None
-        del self._armed[fired.key]
+        del self._armed_timers[fired.key]
         return armed[1]
 
 
@@ -92,7 +92,7 @@ class Outbox:
         self.counts = Counts()
         self.store = store
         self.roster = roster
-        self._sequence = 0
+        self._last_sequence = 0
         self._effects: list[Effect] = []
         self._is_member_changed = False
 
@@ -113,14 +113,14 @@ class Outbox:
 
     def next_sequence(self) -> int:
         """Return the number of a new request."""
-        self._sequence = (self._sequence + 1) % SEQUENCES
-        return self._sequence
+        self._last_sequence = (self._last_sequence + 1) % SEQUENCES
+        return self._last_sequence
 
     def me(self) -> Member:
         """Return this node as a member."""
-        me = self.store.member(self.identity.node_id)
-        assert me is not None, "a node is always a member of its own view"
-        return me
+        own_member = self.store.member(self.identity.node_id)
+        assert own_member is not None, "a node is always a member of its own view"
+        return own_member
 
     def compose(self, message: Message, items: Iterable[bytes] = ()) -> bytes:
         """Encode a message with the sender header and no piggybacked updates."""
@@ -145,17 +145,17 @@ class Outbox:
         self, member: Member, message: Message, items: tuple[bytes, ...] = ()
     ) -> None:
         """Send to a member; if we hold it to be suspect or dead, tell it so that it can refute."""
-        self.send(address_of(member), message, self._with_state(member) + items)
+        self.send(address_of(member), message, self._rumour_items_if_not_alive(member) + items)
 
     def compose_to_member(self, member: Member, message: Message) -> bytes:
         """Encode a TCP message to a member, including our view of it if that is not ALIVE."""
-        return self.compose(message, self._with_state(member))
+        return self.compose(message, self._rumour_items_if_not_alive(member))
 
     def answer(self, stream_id: int, message: Message, items: Iterable[bytes] = ()) -> None:
         """Answer a peer's request on a stream."""
         self._effects.append(AnswerStream(stream_id, self.compose(message, items)))
 
-    def _with_state(self, member: Member) -> tuple[bytes, ...]:
+    def _rumour_items_if_not_alive(self, member: Member) -> tuple[bytes, ...]:
         if member.state is MemberState.ALIVE:
             return ()
         return (encode_rumour(rumour_of(member)),)

@@ -91,10 +91,10 @@ JOIN: Final = "join"
 HEAL: Final = "heal"
 FIRST_BROADCAST_DELAY_S: Final = 0.02  # delay before the first update after idling, to batch others
 SPREAD_DATAGRAMS_MAX: Final = 4  # per member and round, when there is a backlog
-BACKLOG_ITEMS: Final = 8  # two datagrams of endpoints: more than that is much
+BACKLOG_ITEMS: Final = 8  # about two datagrams of endpoints
 SEEDS_MAX: Final = 256  # join addresses, including those saved before a restart
 SEEDS_PER_ATTEMPT: Final = 16  # seeds pinged at a time
-SPREAD_PIECES_MAX: Final = 4  # of a fact that rides along: about 100 endpoints
+SPREAD_PIECES_MAX: Final = 4  # of a piggybacked fact: about 100 endpoints
 LEAVE_FANOUT: Final = 8  # notified immediately when this node leaves
 CONTACT_REFRESH_S: Final = 1.0  # the view's times of contact are at most this old
 REMOVED_MAX: Final = 256  # members that one command removes
@@ -126,28 +126,28 @@ class SwimCore:
         self._store = store = FactStore(first_sequence)
         self._roster = roster = Roster(store, rng)
         self._contacts = contacts = Contacts()
-        self._evidence = evidence = Evidence()
-        self._out = out = Outbox(identity, parameters, store, roster)
+        self._probe_results = evidence = Evidence()
+        self._outbox = out = Outbox(identity, parameters, store, roster)
         self.counts = out.counts
         late_after_s = parameters.probe_timeout_min_s / 2
-        self._awareness = awareness = LocalHealth(parameters.health_max, late_after_s)
+        self._local_health = awareness = LocalHealth(parameters.health_max, late_after_s)
         self._suspicions = Suspicions(out, contacts, evidence, awareness)
-        self._probing = Prober(out, contacts, evidence, awareness, self._suspicions)
-        self._syncing = AntiEntropy(out, rng)
-        self._pieces = FactReassembler()
-        self._own_facts = OwnFacts(store, identity.node_id, identity.life)
+        self._prober = Prober(out, contacts, evidence, awareness, self._suspicions)
+        self._anti_entropy = AntiEntropy(out, rng)
+        self._reassembler = FactReassembler()
+        self._fact_publisher = OwnFacts(store, identity.node_id, identity.life)
         self._seeds: tuple[Address, ...] = ()
         self._is_leaving = False
-        self._spread_at_s = float("-inf")
-        self._cloned_at_s = float("-inf")
-        self._overdue_s = float("-inf")  # the probe time whose lateness was noted
-        at = identity.address
+        self._last_broadcast_at_s = float("-inf")
+        self._clone_seen_at_s = float("-inf")
+        self._last_overdue_probe_s = float("-inf")  # the probe time whose lateness was noted
+        address = identity.address
         store.put_member(
             Member(
                 identity.node_id,
                 identity.name,
-                at.host,
-                at.port,
+                address.host,
+                address.port,
                 identity.life,
                 0,
                 MemberState.ALIVE,
@@ -158,19 +158,19 @@ class SwimCore:
 
     def start(self, now_s: float) -> list[Effect]:
         """Return the first effects. Called once, before any event."""
-        self._probing.begin(now_s)
-        self._out.arm(HEAL, "", now_s + self._parameters.heal_period_s)
+        self._prober.begin(now_s)
+        self._outbox.arm(HEAL, "", now_s + self._parameters.heal_period_s)
         return self._take_effects(now_s)
 
     def handle(self, event: Event, now_s: float) -> list[Effect]:
         """Handle one event and return the resulting effects, in order."""
-        due_s = self._probing.next_at_s
-        if now_s > due_s > self._overdue_s and not isinstance(event, TimerFired):
-            self._overdue_s = due_s
-            self._note_lateness(now_s - due_s, now_s)
+        due_s = self._prober.next_at_s
+        if now_s > due_s > self._last_overdue_probe_s and not isinstance(event, TimerFired):
+            self._last_overdue_probe_s = due_s
+            self._record_loop_lag(now_s - due_s, now_s)
         match event:
             case DatagramReceived():
-                self._on_data(event.data, event.source, 0, now_s)
+                self._on_raw_message(event.data, event.source, 0, now_s)
             case TimerFired():
                 self._on_timer(event, now_s)
             case Leave():
@@ -178,20 +178,20 @@ class SwimCore:
             case _ if self._is_leaving:
                 pass
             case StreamReceived():
-                if event.stream_id < 0 or self._syncing.is_awaited(event.stream_id):
-                    self._on_data(event.data, event.source, event.stream_id, now_s)
+                if event.stream_id < 0 or self._anti_entropy.is_awaited(event.stream_id):
+                    self._on_raw_message(event.data, event.source, event.stream_id, now_s)
             case TcpProbeFinished():
-                self._on_tcp_probe(event, now_s)
+                self._on_tcp_probe_finished(event, now_s)
             case EchoRepliesStopped():
-                self._probing.probe_now(event.target, now_s)
+                self._prober.probe_now(event.target, now_s)
             case ClockRead():
-                self._probing.read_clock(event.unix_s, now_s)
+                self._prober.read_clock(event.unix_s, now_s)
             case LoopLagged():
-                self._note_lateness(event.lateness_s, now_s)
+                self._record_loop_lag(event.lateness_s, now_s)
             case Join():
                 own_address = self._identity.address
                 self._seeds = tuple(seed for seed in event.seeds if seed != own_address)[:SEEDS_MAX]
-                self._on_join(now_s)
+                self._ping_seeds(now_s)
             case PublishFact():
                 self._on_publish(event, now_s)
             case Remove():
@@ -205,7 +205,7 @@ class SwimCore:
         """
         self._store.adopt(known)
         self._roster.adopt(self._identity.node_id)
-        self._own_facts.adopt()
+        self._fact_publisher.adopt()
 
     def view(self) -> FactView:
         """Return the current view."""
@@ -223,12 +223,12 @@ class SwimCore:
     def evidence(self, now_s: float) -> tuple[WitnessEvidence, ...]:
         """Return the results of this node's own probes, sorted by target."""
         reports: list[WitnessEvidence] = []
-        is_cut_off = self._is_cut_off()
+        is_cut_off = self._is_isolated()
         watched = self._suspicions.watched()
         for node_id in sorted(self._store):
             member = self._store.member(node_id)
             assert member is not None, "the store has what it lists"
-            finding = self._evidence.of(node_id, member.life)
+            finding = self._probe_results.of(node_id, member.life)
             if finding is None or member.state is MemberState.LEFT:
                 continue
             if not finding.is_told(now_s) and node_id not in watched:
@@ -262,10 +262,10 @@ class SwimCore:
             ):
                 text = f"{member.name} is heard but does not answer: look for a filter or route "
                 faults.append((FaultKind.ONE_WAY_LINK, f"{text}that works in one direction"))
-        if now_s - self._cloned_at_s < CLONE_FAULT_TTL_S:
+        if now_s - self._clone_seen_at_s < CLONE_FAULT_TTL_S:
             text = "another daemon uses this node's id: one of the two has a copied data "
             faults.append((FaultKind.CLONE, f"{text}folder; remove it there"))
-        lateness_s = self._awareness.lateness_s(now_s)
+        lateness_s = self._local_health.lateness_s(now_s)
         if lateness_s >= LAG_FAULT_THRESHOLD_S:
             text = (
                 f"the gossip loop was {lateness_s:.1f} s late: the machine has too little CPU time"
@@ -279,40 +279,40 @@ class SwimCore:
         An empty name refers to the node's own state, that is, its leave announcement.
         """
         if not name:
-            return self._out.queue.has(self._identity.node_id)
-        key = self._own_facts.key(name)
-        return any(self._out.queue.has((key, index)) for index in range(SPREAD_PIECES_MAX))
+            return self._outbox.queue.has(self._identity.node_id)
+        key = self._fact_publisher.key(name)
+        return any(self._outbox.queue.has((key, index)) for index in range(SPREAD_PIECES_MAX))
 
     def sizes(self) -> dict[str, tuple[int, int]]:
         """Return how large each part of the state is, and how large it may become."""
         timers_max = 8 + 4 * MEMBERS_KNOWN_MAX + PROBES_MAX + RELAYS_MAX
         return {
             **self._roster.sizes(),
-            **self._probing.sizes(),
+            **self._prober.sizes(),
             "contacts": (len(self._contacts), MEMBERS_KNOWN_MAX),
-            "evidence": (len(self._evidence), MEMBERS_KNOWN_MAX),
+            "evidence": (len(self._probe_results), MEMBERS_KNOWN_MAX),
             "suspicions": (self._suspicions.suspects, MEMBERS_KNOWN_MAX),
-            "timers": (len(self._out.timers), timers_max),
-            "news": (len(self._out.queue), ITEMS_MAX),
-            "pieces": (len(self._pieces), PARTIAL_FACTS_MAX),
+            "timers": (len(self._outbox.timers), timers_max),
+            "news": (len(self._outbox.queue), ITEMS_MAX),
+            "pieces": (len(self._reassembler), PARTIAL_FACTS_MAX),
         }
 
     def counted(self) -> dict[str, int]:
         """Return the counters since the start, by name."""
-        return {**dataclasses.asdict(self.counts), "late": self._awareness.late}
+        return {**dataclasses.asdict(self.counts), "late": self._local_health.late}
 
     def _take_effects(self, now_s: float) -> list[Effect]:
-        has_news = self._roster.present and len(self._out.queue)
-        if has_news and not self._out.timers.is_armed(SPREAD):
+        has_updates = self._roster.present and len(self._outbox.queue)
+        if has_updates and not self._outbox.timers.is_armed(SPREAD):
             at_s = max(
                 now_s + FIRST_BROADCAST_DELAY_S,
-                self._spread_at_s + self._parameters.gossip_period_s,
+                self._last_broadcast_at_s + self._parameters.gossip_period_s,
             )
-            self._out.arm(SPREAD, "", at_s)
+            self._outbox.arm(SPREAD, "", at_s)
         for node_id in self._roster.take_forgotten():
             self._contacts.forget(node_id)
-            self._evidence.forget(node_id)
-        out, is_member_changed = self._out.take()
+            self._probe_results.forget(node_id)
+        out, is_member_changed = self._outbox.take()
         keys = self._store.take_changed_keys()
         if keys or is_member_changed:
             out.append(ViewChanged(self._store.sequence, keys))
@@ -321,19 +321,19 @@ class SwimCore:
     # ---- timers and time
 
     def _on_timer(self, event: TimerFired, now_s: float) -> None:
-        due_s = self._out.timers.take(event)
+        due_s = self._outbox.timers.take(event)
         kind, about = event.key.kind, event.key.node_id
         if due_s is None or (self._is_leaving and kind != SPREAD):
             return
-        self._note_lateness(max(event.lateness_s, now_s - due_s), now_s)
+        self._record_loop_lag(max(event.lateness_s, now_s - due_s), now_s)
         if kind == PROBE:
-            self._probing.on_period(now_s)
+            self._prober.on_period(now_s)
         elif kind == ASK:
-            self._probing.on_probe_timeout(NodeId(about), now_s)
+            self._prober.on_probe_timeout(NodeId(about), now_s)
         elif kind == VERDICT:
-            self._probing.on_verdict(NodeId(about), now_s)
+            self._prober.on_verdict(NodeId(about), now_s)
         elif kind == NACK:
-            self._probing.on_nack_due(about)
+            self._prober.on_nack_due(about)
         elif kind == SUSPICION:
             self._suspicions.on_end(NodeId(about), now_s)
         elif kind == VERIFY:
@@ -341,68 +341,68 @@ class SwimCore:
         elif kind == SPREAD:
             self._on_broadcast_timer(now_s)
         elif kind == PULL:
-            self._syncing.on_pull_timeout()
+            self._anti_entropy.on_pull_timeout()
         elif kind == JOIN:
-            self._on_join(now_s)
+            self._ping_seeds(now_s)
         elif kind == HEAL:
-            self._on_heal(now_s)
+            self._on_heal_timer(now_s)
 
-    def _note_lateness(self, lateness_s: float, now_s: float) -> None:
+    def _record_loop_lag(self, lateness_s: float, now_s: float) -> None:
         """Record loop lag; after a long pause, restart all probes and suspicions."""
-        if self._awareness.note_lateness(lateness_s, now_s) and lateness_s > PAUSE_THRESHOLD_S:
-            self._probing.drop_all()
-            self._probing.begin(now_s)
+        if self._local_health.note_lateness(lateness_s, now_s) and lateness_s > PAUSE_THRESHOLD_S:
+            self._prober.drop_all()
+            self._prober.begin(now_s)
             self._suspicions.restart_all(now_s)
 
     def _on_broadcast_timer(self, now_s: float) -> None:
-        self._spread_at_s = now_s
-        backlog = 1 + len(self._out.queue) // BACKLOG_ITEMS
+        self._last_broadcast_at_s = now_s
+        backlog = 1 + len(self._outbox.queue) // BACKLOG_ITEMS
         fanout = self._parameters.gossip_fanout
         for member in self._roster.choose_recipients(self._identity.node_id, fanout):
             for _ in range(min(backlog, SPREAD_DATAGRAMS_MAX)):
-                if len(self._out.queue) > 0:
-                    self._out.send_to_member(member, Gossip())
+                if len(self._outbox.queue) > 0:
+                    self._outbox.send_to_member(member, Gossip())
 
-    def _on_join(self, now_s: float) -> None:
+    def _ping_seeds(self, now_s: float) -> None:
         """Ping some seeds; others later, unless one has answered by then."""
         seeds = self._seeds
         start = self._rng.randrange(len(seeds)) if len(seeds) > SEEDS_PER_ATTEMPT else 0
         for seed in (seeds[start:] + seeds[:start])[:SEEDS_PER_ATTEMPT]:
-            self._out.send(seed, Ping(self._out.next_sequence(), None))
+            self._outbox.send(seed, Ping(self._outbox.next_sequence(), None))
         if seeds:
-            self._out.arm(JOIN, "", now_s + self._parameters.join_period_s)
+            self._outbox.arm(JOIN, "", now_s + self._parameters.join_period_s)
 
-    def _on_heal(self, now_s: float) -> None:
+    def _on_heal_timer(self, now_s: float) -> None:
         """Ping a member and a seed that may have come back, and forget what is old."""
-        self._out.arm(HEAL, "", now_s + self._parameters.heal_period_s)
+        self._outbox.arm(HEAL, "", now_s + self._parameters.heal_period_s)
         dead = self._roster.random_dead()
         if dead is not None:
-            ping = Ping(self._out.next_sequence(), dead.node_id)
-            self._out.send_to_member(dead, ping)
+            ping = Ping(self._outbox.next_sequence(), dead.node_id)
+            self._outbox.send_to_member(dead, ping)
             if self._suspicions.witnesses(dead.node_id)[1]:
-                data = self._out.compose_to_member(dead, ping)
+                data = self._outbox.compose_to_member(dead, ping)
                 deadline_s = self._parameters.reach_timeout_s
-                self._out.add(StartTcpProbe(dead.node_id, address_of(dead), deadline_s, data))
-        if self._seeds and not self._out.timers.is_armed(JOIN):
+                self._outbox.add(StartTcpProbe(dead.node_id, address_of(dead), deadline_s, data))
+        if self._seeds and not self._outbox.timers.is_armed(JOIN):
             seed = self._seeds[self._rng.randrange(len(self._seeds))]
             if not self._roster.is_address_present(seed):
-                self._out.send(seed, Ping(self._out.next_sequence(), None))
+                self._outbox.send(seed, Ping(self._outbox.next_sequence(), None))
         self._store.drop_tombstones(now_s - self._parameters.tombstone_keep_s)
         self._roster.forget_gone(now_s - self._parameters.gone_keep_s)
 
     # ---- incoming messages
 
-    def _on_data(self, data: bytes, source: Address, stream_id: int, now_s: float) -> None:
+    def _on_raw_message(self, data: bytes, source: Address, stream_id: int, now_s: float) -> None:
         """Take a datagram (stream id 0) or a message of a stream."""
         datagram = decode(data) if stream_id == 0 else decode_streamed(data)
         if isinstance(datagram, Malformed):
             self.counts.junk += 1
-        elif datagram.cluster_tag != self._out.tag:
+        elif datagram.cluster_tag != self._outbox.tag:
             self.counts.foreign += 1
         elif datagram.sender.node_id == self._identity.node_id:
             self.counts.own += 1
             if datagram.sender.life != self._identity.life:
-                self._cloned_at_s = now_s
+                self._clone_seen_at_s = now_s
         elif not self._is_leaving:
             self._on_valid_datagram(datagram, source, stream_id, now_s)
 
@@ -410,7 +410,7 @@ class SwimCore:
         self, datagram: Datagram, source: Address, stream_id: int, now_s: float
     ) -> None:
         before = self._store.member(datagram.sender.node_id)
-        was_here = before is not None and is_present(before)
+        was_present = before is not None and is_present(before)
         sender = self._record_contact(datagram.sender, before, now_s)
         if sender is None:
             self.counts.stale += 1
@@ -419,27 +419,27 @@ class SwimCore:
             if isinstance(item, Rumour):
                 self._suspicions.apply(item, now_s)
             else:
-                self._on_piece(item, now_s)
+                self._on_fact_fragment(item, now_s)
         if stream_id:
             self._on_stream_message(datagram, sender, source, stream_id, now_s)
             return
         self._on_message(datagram, sender, source, now_s)
         if isinstance(datagram.message, Ping | Ack):
-            self._syncing.compare(datagram.digest, source, now_s, is_back=not was_here)
+            self._anti_entropy.compare(datagram.digest, source, now_s, is_back=not was_present)
         member = self._store.member(sender.node_id)
         if member is not None and member.state not in (MemberState.ALIVE, MemberState.LEFT):
-            self._out.send(source, Gossip(), (encode_rumour(rumour_of(member)),))
+            self._outbox.send(source, Gossip(), (encode_rumour(rumour_of(member)),))
             self._suspicions.record_stalled_contact(member, now_s)
 
     def _record_contact(self, sender: Sender, known: Member | None, now_s: float) -> Member | None:
         """Note that a sender was heard, and return it as a member; None: it is to be ignored."""
         if known is not None and sender.life < known.life:
             return None
-        is_news = known is None or (sender.life, sender.incarnation) > (
+        is_newer = known is None or (sender.life, sender.incarnation) > (
             known.life,
             known.incarnation,
         )
-        if is_news:
+        if is_newer:
             self._suspicions.apply(
                 Rumour(
                     sender.node_id,
@@ -456,8 +456,8 @@ class SwimCore:
         if member is None:
             return None
         self._contacts.of(sender.node_id).last_s = now_s
-        shown_s = member.last_contact_at_s
-        if shown_s is None or now_s - shown_s >= CONTACT_REFRESH_S:
+        recorded_s = member.last_contact_at_s
+        if recorded_s is None or now_s - recorded_s >= CONTACT_REFRESH_S:
             self._store.put_member(dataclasses.replace(member, last_contact_at_s=now_s))
         return member
 
@@ -468,24 +468,24 @@ class SwimCore:
         match message:
             case Ping():
                 if message.target in (None, self._identity.node_id):
-                    self._out.send(source, Ack(message.sequence))
+                    self._outbox.send(source, Ack(message.sequence))
                 else:
-                    self._out.send(source, WrongTarget(message.sequence))
+                    self._outbox.send(source, WrongTarget(message.sequence))
             case Ack():
-                self._on_seed_answered(source, now_s)
-                self._probing.on_ack(message, sender, now_s, is_streamed=False)
+                self._on_seed_ack(source, now_s)
+                self._prober.on_ack(message, sender, now_s, is_streamed=False)
             case PingRequest():
-                self._probing.on_request(message, source, now_s)
+                self._prober.on_request(message, source, now_s)
             case Nack():
-                self._probing.on_nack(message)
+                self._prober.on_nack(message)
             case WrongTarget():
-                self._probing.on_not_me(message, source)
+                self._prober.on_not_me(message, source)
             case Verify():
                 self._suspicions.on_verify_request(message, sender.node_id, now_s)
             case PullRequired():
-                self._syncing.pull(source, now_s)
+                self._anti_entropy.pull(source, now_s)
             case SyncBuckets() | SyncMembers() | SyncFacts():
-                self._syncing.on_message(message, source)
+                self._anti_entropy.on_message(message, source)
             case Gossip() | Pull() | PullResponse():
                 pass  # items were all; the others come on streams only
 
@@ -494,32 +494,32 @@ class SwimCore:
     ) -> None:
         message = datagram.message
         if stream_id < 0 and isinstance(message, Pull):
-            self._syncing.answer(stream_id, message)
+            self._anti_entropy.answer(stream_id, message)
         elif stream_id < 0 and isinstance(message, Ping):
             if message.target == self._identity.node_id:
-                self._out.answer(stream_id, Ack(message.sequence))
+                self._outbox.answer(stream_id, Ack(message.sequence))
         elif stream_id > 0 and isinstance(message, PullResponse):
-            self._syncing.on_answer(stream_id, message, now_s)
+            self._anti_entropy.on_answer(stream_id, message, now_s)
 
-    def _on_seed_answered(self, source: Address, now_s: float) -> None:
-        if source in self._seeds and self._out.timers.is_armed(JOIN):
-            self._out.timers.disarm(JOIN)
-            self._syncing.pull(source, now_s)
+    def _on_seed_ack(self, source: Address, now_s: float) -> None:
+        if source in self._seeds and self._outbox.timers.is_armed(JOIN):
+            self._outbox.timers.disarm(JOIN)
+            self._anti_entropy.pull(source, now_s)
 
-    def _on_tcp_probe(self, event: TcpProbeFinished, now_s: float) -> None:
+    def _on_tcp_probe_finished(self, event: TcpProbeFinished, now_s: float) -> None:
         member = self._store.member(event.target)
         if member is None:
             return
         if event.reach is ReachKind.ANSWERED:
             self._on_tcp_ack(event, now_s)
             return
-        self._probing.on_tcp_probe_result(event.target, event.reach)
+        self._prober.on_tcp_probe_result(event.target, event.reach)
         self._suspicions.on_tcp_probe_result(member, event.reach, now_s)
 
     def _on_tcp_ack(self, event: TcpProbeFinished, now_s: float) -> None:
         """Take a target's own answer to a ping on a stream: it lives."""
         datagram = decode(event.data)
-        if isinstance(datagram, Malformed) or datagram.cluster_tag != self._out.tag:
+        if isinstance(datagram, Malformed) or datagram.cluster_tag != self._outbox.tag:
             self.counts.junk += 1
             return
         if datagram.sender.node_id != event.target:
@@ -527,7 +527,7 @@ class SwimCore:
         sender = self._record_contact(datagram.sender, self._store.member(event.target), now_s)
         if sender is None or not isinstance(datagram.message, Ack):
             return
-        self._probing.on_ack(datagram.message, sender, now_s, is_streamed=True)
+        self._prober.on_ack(datagram.message, sender, now_s, is_streamed=True)
         self._suspicions.on_tcp_probe_result(sender, ReachKind.ANSWERED, now_s)
 
     # ---- commands
@@ -535,13 +535,13 @@ class SwimCore:
     def _on_leave(self) -> None:
         if self._is_leaving:
             return
-        me = self._out.me()
-        left = dataclasses.replace(me, state=MemberState.LEFT)
+        own_member = self._outbox.me()
+        left = dataclasses.replace(own_member, state=MemberState.LEFT)
         self._store.put_member(left)
-        self._out.queue.put(left.node_id, encode_rumour(rumour_of(left)))
-        self._out.add(MemberChanged(me, left))
+        self._outbox.queue.put(left.node_id, encode_rumour(rumour_of(left)))
+        self._outbox.add(MemberChanged(own_member, left))
         for member in self._roster.sample(LEAVE_FANOUT):
-            self._out.send_to_member(member, Gossip())
+            self._outbox.send_to_member(member, Gossip())
         self._is_leaving = True
 
     def _on_remove(self, command: Remove, now_s: float) -> None:
@@ -553,50 +553,50 @@ class SwimCore:
                 self._suspicions.apply(rumour, now_s, is_own=True)
 
     def _on_publish(self, command: PublishFact, now_s: float) -> None:
-        written = self._own_facts.publish(command, now_s)
+        written = self._fact_publisher.publish(command, now_s)
         if isinstance(written, FactRefused):
-            self._out.add(written)
+            self._outbox.add(written)
         elif written is not None:
-            self._broadcast(written)
-            for fact in self._own_facts.publish_refused(now_s):
-                self._broadcast(fact)
+            self._broadcast_fact(written)
+            for fact in self._fact_publisher.publish_refused(now_s):
+                self._broadcast_fact(fact)
 
     # ---- facts
 
-    def _broadcast(self, fact: Fact) -> None:
+    def _broadcast_fact(self, fact: Fact) -> None:
         """Queue a fact for broadcast, unless it is large: then anti-entropy replicates it."""
         pieces = fragment_fact(fact)
         if len(pieces) <= SPREAD_PIECES_MAX:
             for index, piece in enumerate(pieces):
-                self._out.queue.put((fact.key, index), piece)
+                self._outbox.queue.put((fact.key, index), piece)
 
-    def _on_piece(self, piece: FactPiece, now_s: float) -> None:
+    def _on_fact_fragment(self, piece: FactPiece, now_s: float) -> None:
         known = self._store.facts_of(piece.key.node_id)
         old = known.facts.get(piece.key.name)
         if old is not None and old.version >= piece.version:
             if old.version == piece.version:
-                self._out.queue.heard((piece.key, piece.index))
+                self._outbox.queue.heard((piece.key, piece.index))
             return
-        fact = self._pieces.add(piece)
+        fact = self._reassembler.add(piece)
         if fact is None:
             return
         if fact.key.node_id == self._identity.node_id:
-            defence = self._own_facts.override_stale_fact(fact, now_s)
-            if defence is not None:
-                self._broadcast(defence)
+            overriding_fact = self._fact_publisher.override_stale_fact(fact, now_s)
+            if overriding_fact is not None:
+                self._broadcast_fact(overriding_fact)
         elif self._store.merge(fact, now_s) is MergeResult.TAKEN:
-            self._broadcast(fact)
+            self._broadcast_fact(fact)
 
     # ---- internals
 
-    def _is_cut_off(self) -> bool:
+    def _is_isolated(self) -> bool:
         """Return whether this node cannot reach most of those that it knew."""
-        known = away = 0
+        known = unreachable = 0
         for node_id in self._store:
             member = self._store.member(node_id)
             if member is None or member.state is MemberState.LEFT:
                 continue
             if node_id != self._identity.node_id:
                 known += 1
-                away += member.state is not MemberState.ALIVE
-        return known > 1 and 2 * away > known
+                unreachable += member.state is not MemberState.ALIVE
+        return known > 1 and 2 * unreachable > known

@@ -97,8 +97,8 @@ class Traffic:
 
     def take_late_s(self) -> float:
         """Return the greatest lateness since this was last asked."""
-        late_s, self.late_s = self.late_s, 0.0
-        return late_s
+        lag_s, self.late_s = self.late_s, 0.0
+        return lag_s
 
 
 class Driver:
@@ -121,28 +121,28 @@ class Driver:
             Unavailable: The TCP port is taken.
         """
         host, port = bound.getsockname()[:2]
-        self._listening = sockets.listen(Address(host, port))
+        self._tcp_listener = sockets.listen(Address(host, port))
         self.traffic = Traffic()
         self._core = core
         self._socket = bound
-        self._notify = tell
-        self._sealer = sealer
+        self._on_notification = tell
+        self._cipher = sealer
         self._clock = clock or SystemClock()
         self._loop = asyncio.get_running_loop()
         self._timers: dict[TimerKey, asyncio.TimerHandle] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._accepted = 0
-        self._answers: dict[int, bytes] = {}
-        self._peer_keys: OrderedDict[Address, int] = OrderedDict()
+        self._inbound_connection_count = 0
+        self._responses_by_stream_id: dict[int, bytes] = {}
+        self._primary_key_ids_by_peer: OrderedDict[Address, int] = OrderedDict()
         self._is_closed = False
-        self._echoes = EchoSocket(host)
-        self._pulse = EchoMonitor(self._echoes)
-        self._tick: asyncio.TimerHandle | None = None
+        self._echo_socket = EchoSocket(host)
+        self._echo_monitor = EchoMonitor(self._echo_socket)
+        self._tick_timer: asyncio.TimerHandle | None = None
         self._loop.add_reader(bound, self._drain)
         self._start_accepting()
         self._apply_effects(core.start(self._loop.time()))
-        self._ticks = 0
-        self._read_clock()
+        self._tick_count = 0
+        self._read_wall_clock()
         self._arm_tick()
 
     def handle(self, event: Event) -> None:
@@ -157,14 +157,14 @@ class Driver:
         self._is_closed = True
         self._loop.remove_reader(self._socket)
         self._socket.close()
-        self._echoes.close()
-        if self._tick is not None:
-            self._tick.cancel()
+        self._echo_socket.close()
+        if self._tick_timer is not None:
+            self._tick_timer.cancel()
         for timer in self._timers.values():
             timer.cancel()
         self._timers.clear()
-        self._loop.remove_reader(self._listening)
-        self._listening.close()
+        self._loop.remove_reader(self._tcp_listener)
+        self._tcp_listener.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -179,116 +179,118 @@ class Driver:
                 return
             self.traffic.received += 1
             self.traffic.received_bytes += len(data)
-            opened = self._open(data)
-            if opened is not None:
+            decrypted = self._decrypt(data)
+            if decrypted is not None:
                 peer = Address(source[0], source[1])
-                self._note_key(peer, opened)
-                self.handle(DatagramReceived(peer, opened.plain))
+                self._remember_peer_key(peer, decrypted)
+                self.handle(DatagramReceived(peer, decrypted.plain))
 
     def _apply_effects(self, effects: list[Effect]) -> None:
         for effect in effects:
             if isinstance(effect, SendDatagram):
-                self._send(effect)
+                self._send_datagram(effect)
             elif isinstance(effect, ArmTimer):
                 earlier = self._timers.pop(effect.key, None)
                 if earlier is not None:
                     earlier.cancel()
-                self._timers[effect.key] = self._loop.call_at(effect.at_s, self._fire, effect)
+                self._timers[effect.key] = self._loop.call_at(
+                    effect.at_s, self._on_timer_fired, effect
+                )
             elif isinstance(effect, StartTcpProbe):
-                self._connect(self._probe(effect))
+                self._spawn_outbound_request(self._run_tcp_probe(effect))
             elif isinstance(effect, OpenStream):
-                self._connect(self._ask(effect))
+                self._spawn_outbound_request(self._run_stream_request(effect))
             elif isinstance(effect, AnswerStream):
-                self._answers[effect.stream_id] = effect.data
+                self._responses_by_stream_id[effect.stream_id] = effect.data
             else:
-                self._notify(effect)
+                self._on_notification(effect)
 
-    def _send(self, effect: SendDatagram) -> None:
-        data = self._seal(effect.data, self._peer_keys.get(effect.to))
+    def _send_datagram(self, effect: SendDatagram) -> None:
+        data = self._encrypt(effect.data, self._primary_key_ids_by_peer.get(effect.to))
         self.traffic.sent += 1
         self.traffic.sent_bytes += len(data)
         with contextlib.suppress(OSError):  # not sent is lost
             self._socket.sendto(data, (effect.to.host, effect.to.port))
 
-    def _fire(self, armed: ArmTimer) -> None:
+    def _on_timer_fired(self, armed: ArmTimer) -> None:
         del self._timers[armed.key]
         lateness_s = max(0.0, self._loop.time() - armed.at_s)
         self.handle(TimerFired(armed.key, armed.generation, lateness_s))
 
     def _arm_tick(self) -> None:
         due_s = self._loop.time() + TICK_S
-        self._tick = self._loop.call_at(due_s, self._on_tick, due_s)
+        self._tick_timer = self._loop.call_at(due_s, self._on_tick, due_s)
 
     def _on_tick(self, due_s: float) -> None:
-        late_s = self._loop.time() - due_s
-        self.traffic.late_s = max(self.traffic.late_s, late_s)
-        if late_s > LAG_THRESHOLD_S:
-            self.handle(LoopLagged(late_s))
-        if (silent := self._pulse.send_next_echo(self._core.neighbour())) is not None:
+        lag_s = self._loop.time() - due_s
+        self.traffic.late_s = max(self.traffic.late_s, lag_s)
+        if lag_s > LAG_THRESHOLD_S:
+            self.handle(LoopLagged(lag_s))
+        if (silent := self._echo_monitor.send_next_echo(self._core.neighbour())) is not None:
             self.handle(EchoRepliesStopped(silent))
-        self._ticks += 1
-        if self._ticks % CLOCK_TICKS == 0:
-            self._read_clock()
+        self._tick_count += 1
+        if self._tick_count % CLOCK_TICKS == 0:
+            self._read_wall_clock()
         self._arm_tick()
 
-    def _read_clock(self) -> None:
+    def _read_wall_clock(self) -> None:
         self.handle(ClockRead(self._clock.unix_s()))
 
     # ---- connections
 
-    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
+    def _spawn_task(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
-    def _connect(self, work: Coroutine[None, None, None]) -> None:
-        if len(self._tasks) - self._accepted > CONNECTIONS_MAX:
+    def _spawn_outbound_request(self, work: Coroutine[None, None, None]) -> None:
+        if len(self._tasks) - self._inbound_connection_count > CONNECTIONS_MAX:
             work.close()
             return
         self.traffic.connections += 1
-        self._spawn(work)
+        self._spawn_task(work)
 
-    async def _probe(self, effect: StartTcpProbe) -> None:
-        sealed = self._seal(effect.data, self._peer_keys.get(effect.to))
-        reach, answer = await sockets.probe(effect.to, sealed, effect.deadline_s)
-        opened = self._open(answer) if answer else None
-        self.handle(TcpProbeFinished(effect.target, reach, opened.plain if opened else b""))
+    async def _run_tcp_probe(self, effect: StartTcpProbe) -> None:
+        encrypted = self._encrypt(effect.data, self._primary_key_ids_by_peer.get(effect.to))
+        reach, answer = await sockets.probe(effect.to, encrypted, effect.deadline_s)
+        decrypted = self._decrypt(answer) if answer else None
+        self.handle(TcpProbeFinished(effect.target, reach, decrypted.plain if decrypted else b""))
 
-    async def _ask(self, effect: OpenStream) -> None:
-        sealed = self._seal(effect.data, self._peer_keys.get(effect.to))
-        _, answer = await sockets.probe(effect.to, sealed, effect.deadline_s)
-        opened = self._open(answer) if answer else None
-        if opened is not None:
-            self.handle(StreamReceived(effect.to, effect.stream_id, opened.plain))
+    async def _run_stream_request(self, effect: OpenStream) -> None:
+        encrypted = self._encrypt(effect.data, self._primary_key_ids_by_peer.get(effect.to))
+        _, answer = await sockets.probe(effect.to, encrypted, effect.deadline_s)
+        decrypted = self._decrypt(answer) if answer else None
+        if decrypted is not None:
+            self.handle(StreamReceived(effect.to, effect.stream_id, decrypted.plain))
 
-    def _accept(self) -> None:
+    def _accept_connections(self) -> None:
         """Take peers' connections. asyncio's server would leak one that comes while it closes."""
         for _ in range(ACCEPTED_AT_ONCE_MAX):
             try:
-                connection, source = self._listening.accept()
+                connection, source = self._tcp_listener.accept()
             except (BlockingIOError, ConnectionAbortedError):
                 return
             except OSError:  # out of files or memory; the socket stays readable
-                self._loop.remove_reader(self._listening)
+                self._loop.remove_reader(self._tcp_listener)
                 self._loop.call_later(ACCEPT_PAUSE_S, self._start_accepting)
                 return
-            if self._accepted >= ACCEPTED_MAX:
+            if self._inbound_connection_count >= ACCEPTED_MAX:
                 connection.close()
                 continue
-            self._accepted += 1
+            self._inbound_connection_count += 1
             self.traffic.accepted += 1
             peer = Address(source[0], source[1])
-            task = self._spawn(self._serve_request(-self.traffic.accepted, peer, connection))
+            task = self._spawn_task(self._serve_request(-self.traffic.accepted, peer, connection))
             task.add_done_callback(functools.partial(self._on_request_done, connection))
 
     def _start_accepting(self) -> None:
         if not self._is_closed:
-            self._loop.add_reader(self._listening, self._accept)
+            self._loop.add_reader(self._tcp_listener, self._accept_connections)
 
     def _on_request_done(self, connection: socket.socket, _: asyncio.Task[None]) -> None:
         """End a peer's connection: also that of a task which was cancelled before it began."""
-        self._accepted -= 1
+        self._inbound_connection_count -= 1
         connection.close()
 
     async def _serve_request(
@@ -298,35 +300,40 @@ class Driver:
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 data = await sockets.read_message(connection)
-                opened = self._open(data) if data is not None else None
-                if opened is None:
+                decrypted = self._decrypt(data) if data is not None else None
+                if decrypted is None:
                     return
-                self.handle(StreamReceived(peer, stream_id, opened.plain))
-                answer = self._answers.pop(stream_id, None)
+                self.handle(StreamReceived(peer, stream_id, decrypted.plain))
+                answer = self._responses_by_stream_id.pop(stream_id, None)
                 if answer is not None:
-                    await sockets.write_message(connection, self._seal(answer, opened.primary))
+                    await sockets.write_message(
+                        connection, self._encrypt(answer, decrypted.primary)
+                    )
         except (OSError, TimeoutError):
             pass  # the peer went away: it will ask again
 
     # ---- encryption
 
-    def _seal(self, plain: bytes, key_id: int | None) -> bytes:
-        if self._sealer is None:
+    def _encrypt(self, plain: bytes, key_id: int | None) -> bytes:
+        if self._cipher is None:
             return plain
-        return self._sealer.seal(plain, os.urandom(SALT_BYTES), key_id)
+        return self._cipher.seal(plain, os.urandom(SALT_BYTES), key_id)
 
-    def _open(self, data: bytes) -> Decrypted | None:
-        if self._sealer is None:
+    def _decrypt(self, data: bytes) -> Decrypted | None:
+        if self._cipher is None:
             return Decrypted(data, 0)
-        opened = self._sealer.open(data)
-        if isinstance(opened, Malformed):
+        decrypted = self._cipher.open(data)
+        if isinstance(decrypted, Malformed):
             self.traffic.dropped += 1
             return None
-        return opened
+        return decrypted
 
-    def _note_key(self, peer: Address, opened: Decrypted) -> None:
+    def _remember_peer_key(self, peer: Address, decrypted: Decrypted) -> None:
         """Remember a peer's primary key, which it can certainly decrypt with."""
-        while peer not in self._peer_keys and len(self._peer_keys) >= PEERS_MAX:
-            self._peer_keys.popitem(last=False)
-        self._peer_keys[peer] = opened.primary
-        self._peer_keys.move_to_end(peer)
+        while (
+            peer not in self._primary_key_ids_by_peer
+            and len(self._primary_key_ids_by_peer) >= PEERS_MAX
+        ):
+            self._primary_key_ids_by_peer.popitem(last=False)
+        self._primary_key_ids_by_peer[peer] = decrypted.primary
+        self._primary_key_ids_by_peer.move_to_end(peer)

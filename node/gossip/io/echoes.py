@@ -15,7 +15,7 @@ __all__ = ["EchoSocket"]
 REPLIES_MAX: Final = 16  # read at a time; other programs' pings of the same machine are among them
 _SOL_RAW: Final = 255  # linux/icmp.h: the set bits of a filter are the types that are dropped
 _ICMP_FILTER: Final = 1
-_ONLY_REPLIES: Final = struct.pack("=I", 0xFFFF_FFFE)
+_ECHO_REPLY_ONLY_FILTER: Final = struct.pack("=I", 0xFFFF_FFFE)
 _PACKET_BYTES_MAX: Final = 68  # the longest IP header, and that of ICMP
 
 
@@ -25,8 +25,8 @@ class EchoSocket:
     def __init__(self, own_host: str) -> None:
         """Send from the address at which this node gossips."""
         self._identifier = int.from_bytes(os.urandom(2))
-        self._request = echo_request(self._identifier, 0)  # a late reply counts as well
-        self._connected = ""
+        self._echo_request = echo_request(self._identifier, 0)  # a late reply counts as well
+        self._connected_host = ""
         self._socket = _open_socket(own_host)
 
     def ask(self, host: str) -> None:
@@ -34,21 +34,21 @@ class EchoSocket:
         if self._socket is None:
             return
         with contextlib.suppress(OSError):  # no carrier or no route is silence as well
-            if host != self._connected:
+            if host != self._connected_host:
                 self._socket.connect((host, 0))  # the kernel leaves out other machines' packets
-                self._connected = host
-            self._socket.send(self._request)
+                self._connected_host = host
+            self._socket.send(self._echo_request)
 
     def has_answered(self, host: str) -> bool:
         """Return whether a reply of this host has come since the last call."""
         if self._socket is None:
             return False
-        is_heard = False
+        has_reply = False
         with contextlib.suppress(OSError):  # empty, or an ICMP error about an earlier request
             for _ in range(REPLIES_MAX):
                 source, _ = parse_echo_reply(self._socket.recv(_PACKET_BYTES_MAX), self._identifier)
-                is_heard |= source == host
-        return is_heard
+                has_reply |= source == host
+        return has_reply
 
     def close(self) -> None:
         """Close the socket."""
@@ -57,13 +57,11 @@ class EchoSocket:
 
 
 def _open_socket(own_host: str) -> socket.socket | None:
-    with contextlib.suppress(OSError), contextlib.ExitStack() as unless_ready:
+    with contextlib.suppress(OSError), contextlib.ExitStack() as cleanup:
         kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
-        raw_socket = unless_ready.enter_context(
-            socket.socket(socket.AF_INET, kind, socket.IPPROTO_ICMP)
-        )
-        raw_socket.setsockopt(_SOL_RAW, _ICMP_FILTER, _ONLY_REPLIES)
+        raw_socket = cleanup.enter_context(socket.socket(socket.AF_INET, kind, socket.IPPROTO_ICMP))
+        raw_socket.setsockopt(_SOL_RAW, _ICMP_FILTER, _ECHO_REPLY_ONLY_FILTER)
         raw_socket.bind((own_host, 0))
-        unless_ready.pop_all()
+        cleanup.pop_all()
         return raw_socket
     return None

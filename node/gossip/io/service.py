@@ -90,7 +90,7 @@ class GossipConfig:
 
 
 @dataclass(frozen=True, slots=True)
-class _Snapshot:
+class _StatusSnapshot:
     """A snapshot of probe results, faults and counters."""
 
     at_s: float = 0.0
@@ -125,26 +125,26 @@ class GossipService:
         self._config = config
         self._rng = rng
         self._log = log
-        self._sealer: Sealer | None = None
+        self._cipher: Sealer | None = None
         view: FactView = FactStore().view()
-        self._view = self._announced = view
-        self._carryover = Carryover(view)
-        self._snapshot = _Snapshot()
-        self._evidence_number = 0
-        self._late_s: deque[float] = deque(maxlen=LAG_SAMPLES)
-        self._published: dict[str, bytes] = {}
+        self._view = self._announced_view = view
+        self._fact_retainer = Carryover(view)
+        self._snapshot = _StatusSnapshot()
+        self._evidence_change_count = 0
+        self._lag_samples_s: deque[float] = deque(maxlen=LAG_SAMPLES)
+        self._published_facts: dict[str, bytes] = {}
         self._seeds: tuple[Address, ...] = ()
-        self._removed: tuple[NodeId, ...] = ()
-        self._changed = asyncio.Event()
-        self._is_notified = False
+        self._removed_node_ids: tuple[NodeId, ...] = ()
+        self._change_event = asyncio.Event()
+        self._is_wakeup_pending = False
         self._has_keys = asyncio.Event()
         self._daemon_loop: asyncio.AbstractEventLoop | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._driver: Driver | None = None
         self._core: Core | None = None
-        self._stop: asyncio.Event | None = None
+        self._stop_event: asyncio.Event | None = None
         self._failure: BaseException | None = None
-        self._runs = 0
+        self._run_count = 0
         self.traffic = Traffic()
         keyring = tuple(keys)
         if keyring:
@@ -158,30 +158,30 @@ class GossipService:
 
     async def wait_view(self, after_sequence: int) -> FactView:
         """Return a view with a higher sequence, once facts or states of members have changed."""
-        while self._announced.sequence <= after_sequence:
-            await self._changed.wait()
-        return self._announced
+        while self._announced_view.sequence <= after_sequence:
+            await self._change_event.wait()
+        return self._announced_view
 
     def evidence(self) -> tuple[WitnessEvidence, ...]:
         """Return this node's own probe results, with their ages updated to now."""
-        findings = self._snapshot
-        older_s = max(0.0, time.monotonic() - findings.at_s)
+        snapshot = self._snapshot
+        snapshot_age_s = max(0.0, time.monotonic() - snapshot.at_s)
         return tuple(
             dataclasses.replace(
                 report,
-                since_s=report.since_s + older_s,
+                since_s=report.since_s + snapshot_age_s,
                 last_contact_s=None
                 if report.last_contact_s is None
-                else report.last_contact_s + older_s,
+                else report.last_contact_s + snapshot_age_s,
             )
-            for report in findings.evidence
+            for report in snapshot.evidence
         )
 
     async def wait_evidence(self, after: int) -> int:
         """Return the number of the newest change of `evidence`, once it is above `after`."""
-        while self._evidence_number <= after:
-            await self._changed.wait()
-        return self._evidence_number
+        while self._evidence_change_count <= after:
+            await self._change_event.wait()
+        return self._evidence_change_count
 
     def faults(self) -> tuple[tuple[FaultKind, str], ...]:
         """Return what gossip finds wrong with this node, at most a second old."""
@@ -197,7 +197,7 @@ class GossipService:
 
     def latenesses_s(self) -> tuple[float, ...]:
         """Return how late it ran at worst in each second of the last minute, oldest first."""
-        return tuple(self._late_s.copy())
+        return tuple(self._lag_samples_s.copy())
 
     def states(self) -> Mapping[MemberState, int]:
         """Return how many members, this node included, are considered to be in each state."""
@@ -220,10 +220,10 @@ class GossipService:
     def publish(self, name: str, value: bytes | None) -> None:
         """Publish another fact of this node; None withdraws it."""
         if value is None:
-            self._published.pop(name, None)
+            self._published_facts.pop(name, None)
         else:
-            assert len(self._published) < COMMANDS_MAX, "a node publishes few facts"
-            self._published[name] = value
+            assert len(self._published_facts) < COMMANDS_MAX, "a node publishes few facts"
+            self._published_facts[name] = value
         self._send_command(PublishFact(name, value))
 
     def set_keyring(self, keys: Iterable[GossipKey]) -> None:
@@ -233,13 +233,13 @@ class GossipService:
             InvalidRequest: The keyring is malformed; the earlier one stays.
         """
         keyring = tuple(keys)
-        if self._sealer is None:
-            self._sealer = Sealer(self._config.identity.cluster_id, keyring)
+        if self._cipher is None:
+            self._cipher = Sealer(self._config.identity.cluster_id, keyring)
         elif self._loop is None:
-            self._sealer.set_keyring(keyring)
+            self._cipher.set_keyring(keyring)
         else:
             Sealer(self._config.identity.cluster_id, keyring)  # checks it, in this thread
-            self._loop.call_soon_threadsafe(self._sealer.set_keyring, keyring)
+            self._loop.call_soon_threadsafe(self._cipher.set_keyring, keyring)
         self._has_keys.set()
 
     def join(self, seeds: Iterable[HostPort]) -> None:
@@ -250,7 +250,7 @@ class GossipService:
     def remove(self, node_ids: Iterable[NodeId]) -> None:
         """Forget nodes that an operator removed permanently; they cannot rejoin."""
         node_ids = tuple(node_ids)
-        self._removed = (*self._removed, *node_ids)[-COMMANDS_MAX:]
+        self._removed_node_ids = (*self._removed_node_ids, *node_ids)[-COMMANDS_MAX:]
         self._send_command(Remove(node_ids))
 
     async def withdrawn(self, service: ServiceKey) -> None:
@@ -263,8 +263,8 @@ class GossipService:
             return
         self._send_command(Leave())
         await self._wait_for_broadcast("")
-        if self._loop is not None and self._stop is not None:
-            self._loop.call_soon_threadsafe(self._stop.set)
+        if self._loop is not None and self._stop_event is not None:
+            self._loop.call_soon_threadsafe(self._stop_event.set)
 
     # ---- running
 
@@ -279,49 +279,49 @@ class GossipService:
         if not sockets.is_loopback(self._config.identity.address.host):
             await self._has_keys.wait()
         self._failure = None
-        stop = self._stop = asyncio.Event()
+        stop = self._stop_event = asyncio.Event()
         pool = ThreadPoolExecutor(1, "gossip")
-        ended = self._daemon_loop.run_in_executor(pool, self._main, stop)
+        thread_done = self._daemon_loop.run_in_executor(pool, self._run_thread, stop)
         pool.shutdown(wait=False)  # it takes no further work, and its thread ends with this one
         try:
-            await asyncio.shield(ended)
+            await asyncio.shield(thread_done)
         finally:
-            while not ended.done():  # also when it had not yet begun
+            while not thread_done.done():  # also when it had not yet begun
                 if self._loop is not None:
                     self._loop.call_soon_threadsafe(stop.set)
-                await asyncio.wait([ended], timeout=POLL_INTERVAL_S)
+                await asyncio.wait([thread_done], timeout=POLL_INTERVAL_S)
 
-    def _main(self, stop: asyncio.Event) -> None:
+    def _run_thread(self, stop: asyncio.Event) -> None:
         """Run the thread: a loop of its own."""
         sockets.raise_priority(is_alone=False)
         sys.setswitchinterval(GIL_SWITCH_INTERVAL_S)  # for the whole process
-        asyncio.run(self._drive(stop))
+        asyncio.run(self._run_core(stop))
 
-    async def _drive(self, stop: asyncio.Event) -> None:
+    async def _run_core(self, stop: asyncio.Event) -> None:
         config = self._config
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(self._on_bug)
-        seeds = await asyncio.to_thread(self._saved_addresses)
-        self._runs += 1
+        loop.set_exception_handler(self._on_loop_exception)
+        seeds = await asyncio.to_thread(self._load_saved_addresses)
+        self._run_count += 1
         rng = random.Random(self._rng.random())
-        first = self._runs * SEQUENCE_GAP + self._announced.sequence
+        first = self._run_count * SEQUENCE_GAP + self._announced_view.sequence
         self._core = SwimCore(config.identity, config.parameters, rng, first)
-        self._carryover = Carryover(self._core.view())
-        bound = sockets.bind(config.identity.address, is_sealed=self._sealer is not None)
+        self._fact_retainer = Carryover(self._core.view())
+        bound = sockets.bind(config.identity.address, is_sealed=self._cipher is not None)
         try:
-            self._driver = Driver(self._core, bound, self._on_effect, self._sealer)
+            self._driver = Driver(self._core, bound, self._on_effect, self._cipher)
         except DrayError:
             bound.close()
             raise
         self.traffic = self._driver.traffic
         self._loop = loop  # from now on commands are passed on; earlier ones are repeated here
         self._driver.handle(Join((*self._seeds, *seeds)))
-        self._driver.handle(Remove(self._removed))
-        for name, value in self._published.copy().items():
+        self._driver.handle(Remove(self._removed_node_ids))
+        for name, value in self._published_facts.copy().items():
             self._driver.handle(PublishFact(name, value))
         try:
             async with asyncio.TaskGroup() as group:
-                refresh = group.create_task(self._refresh())
+                refresh = group.create_task(self._refresh_snapshots())
                 await stop.wait()
                 refresh.cancel()
         finally:
@@ -331,35 +331,37 @@ class GossipService:
         if self._failure is not None:
             raise self._failure
 
-    async def _refresh(self) -> None:
+    async def _refresh_snapshots(self) -> None:
         """Periodically publish fresh snapshots to the daemon's loop and save peer addresses."""
         saved: tuple[Address, ...] = ()
         save_at_s = 0.0
         while True:
             self._publish_snapshot()
-            self._late_s.append(self.traffic.take_late_s())
+            self._lag_samples_s.append(self.traffic.take_late_s())
             await asyncio.sleep(REFRESH_S)
             if self._config.addresses_path is not None and time.monotonic() >= save_at_s:
-                addresses = self._present_addresses()
+                addresses = self._alive_peer_addresses()
                 if addresses not in (saved, ()):
                     save_at_s = time.monotonic() + SAVE_INTERVAL_S
-                    await asyncio.to_thread(self._save, self._config.addresses_path, addresses)
+                    await asyncio.to_thread(
+                        self._save_addresses, self._config.addresses_path, addresses
+                    )
                     saved = addresses
 
-    def _present_addresses(self) -> tuple[Address, ...]:
+    def _alive_peer_addresses(self) -> tuple[Address, ...]:
         assert self._core is not None, "it is made before anything is refreshed"
-        me = self._config.identity.node_id
+        own_id = self._config.identity.node_id
         return tuple(
             Address(member.address, member.gossip_port)
             for member in self._core.view().members()
-            if member.state is MemberState.ALIVE and member.node_id != me
+            if member.state is MemberState.ALIVE and member.node_id != own_id
         )
 
-    def _saved_addresses(self) -> tuple[Address, ...]:
+    def _load_saved_addresses(self) -> tuple[Address, ...]:
         path = self._config.addresses_path
         return () if path is None else read_addresses(path, self._config.identity.cluster_id)
 
-    def _save(self, path: Path, addresses: tuple[Address, ...]) -> None:
+    def _save_addresses(self, path: Path, addresses: tuple[Address, ...]) -> None:
         try:
             write_addresses(path, self._config.identity.cluster_id, addresses)
         except DrayError as error:
@@ -389,47 +391,49 @@ class GossipService:
         assert self._daemon_loop is not None, "it runs, so somebody runs it"
         stored, now_s = self._core.view(), time.monotonic()
         if isinstance(effect, ViewChanged):
-            self._carryover.follow(stored, effect.keys, now_s)
-        has_expired = effect is None and self._carryover.expire(stored, now_s)
-        self._view = self._carryover.view(stored)
+            self._fact_retainer.follow(stored, effect.keys, now_s)
+        has_expired = effect is None and self._fact_retainer.expire(stored, now_s)
+        self._view = self._fact_retainer.view(stored)
         if has_expired or isinstance(effect, ViewChanged):
-            self._announced = self._view
+            self._announced_view = self._view
         if not isinstance(effect, ViewChanged):
-            self._snapshot = _Snapshot(
+            self._snapshot = _StatusSnapshot(
                 now_s,
                 self._core.evidence(now_s),
                 self._core.faults(now_s),
                 {**self._core.counted(), **self.traffic.counted()},
             )
         if isinstance(effect, EvidenceChanged):
-            self._evidence_number += 1
-        if (has_expired or effect is not None) and not self._is_notified:
-            self._is_notified = True
+            self._evidence_change_count += 1
+        if (has_expired or effect is not None) and not self._is_wakeup_pending:
+            self._is_wakeup_pending = True
             self._daemon_loop.call_soon_threadsafe(self._wake)
 
-    def _on_bug(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
+    def _on_loop_exception(
+        self, loop: asyncio.AbstractEventLoop, context: dict[str, object]
+    ) -> None:
         """Handle an exception in a callback: end the run, so that the supervisor restarts it."""
         error = context.get("exception")
         if self._failure is None:
             text = str(context.get("message"))
             self._failure = error if isinstance(error, BaseException) else InternalError(text)
-        if self._stop is not None:
-            self._stop.set()
+        if self._stop_event is not None:
+            self._stop_event.set()
 
     # ---- inside, in the daemon's loop
 
     def _wake(self) -> None:
-        self._is_notified = False
-        changed, self._changed = self._changed, asyncio.Event()
+        self._is_wakeup_pending = False
+        changed, self._change_event = self._change_event, asyncio.Event()
         changed.set()
 
     def _send_command(self, event: Event) -> None:
         """Send a command to the core if it is running; the next start replays the state."""
         loop = self._loop
         if loop is not None:
-            loop.call_soon_threadsafe(self._handle, event)
+            loop.call_soon_threadsafe(self._forward_to_driver, event)
 
-    def _handle(self, event: Event) -> None:
+    def _forward_to_driver(self, event: Event) -> None:
         if self._driver is not None:
             self._driver.handle(event)
 
@@ -440,13 +444,13 @@ class GossipService:
                 return
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _query_core(self, question: Callable[[Core], T]) -> T | None:
+    async def _query_core(self, query: Callable[[Core], T]) -> T | None:
         """Run a query on the core in its thread; return None if the core is not running."""
         loop, core = self._loop, self._core
         if loop is None or core is None:
             return None
 
         async def ask() -> T:
-            return question(core)
+            return query(core)
 
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(ask(), loop))

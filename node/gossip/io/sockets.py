@@ -33,7 +33,7 @@ BACKLOG: Final = 4_096
 NICENESS: Final = -10
 READ_CHUNK_BYTES: Final = 65_536
 RECEIVE_BUFFER_BYTES: Final = 4_194_304
-_LENGTH: Final = struct.Struct(">I")
+_LENGTH_PREFIX: Final = struct.Struct(">I")
 
 
 def is_loopback(host: str) -> bool:
@@ -53,7 +53,7 @@ def bind(address: Address, *, is_sealed: bool) -> socket.socket:
             f"gossip at {address.host} would not be encrypted, because there is no key",
             hint="wait for the cluster's key, or use an address of 127.0.0.0/8 or ::1",
         )
-    bound = socket.socket(_family(address), socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    bound = socket.socket(_address_family(address), socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     with contextlib.suppress(OSError):
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
     return _bind_or_close(bound, address)
@@ -65,14 +65,14 @@ def listen(address: Address) -> socket.socket:
     Raises:
         Unavailable: It cannot be bound now.
     """
-    listening = socket.socket(_family(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    listening = socket.socket(_address_family(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     _bind_or_close(listening, address)
     listening.listen(BACKLOG)
     return listening
 
 
-def _family(address: Address) -> socket.AddressFamily:
+def _address_family(address: Address) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address.host else socket.AF_INET
 
 
@@ -91,21 +91,21 @@ def _bind_or_close(unbound: socket.socket, address: Address) -> socket.socket:
 async def write_message(connection: socket.socket, data: bytes) -> None:
     """Send one length-prefixed message."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    await asyncio.get_running_loop().sock_sendall(connection, _LENGTH.pack(len(data)) + data)
+    await asyncio.get_running_loop().sock_sendall(connection, _LENGTH_PREFIX.pack(len(data)) + data)
 
 
 async def read_message(connection: socket.socket) -> bytes | None:
     """Return the next message, or None when there is none, or one that is too long."""
     try:
-        (size,) = _LENGTH.unpack(await _read(connection, _LENGTH.size))
+        (size,) = _LENGTH_PREFIX.unpack(await _read_exactly(connection, _LENGTH_PREFIX.size))
         if size > STREAM_MESSAGE_BYTES_MAX + SEAL_BYTES:
             return None
-        return await _read(connection, size)
+        return await _read_exactly(connection, size)
     except (EOFError, OSError):
         return None
 
 
-async def _read(connection: socket.socket, size: int) -> bytes:
+async def _read_exactly(connection: socket.socket, size: int) -> bytes:
     """Return exactly `size` bytes. Memory grows with what arrives, not with what is announced."""
     loop, data = asyncio.get_running_loop(), bytearray()
     while len(data) < size:
@@ -119,7 +119,7 @@ async def _read(connection: socket.socket, size: int) -> bytes:
 async def probe(to: Address, data: bytes, deadline_s: float) -> tuple[ReachKind, bytes]:
     """Connect and send a message; return the probe result and the response, if any."""
     reach = ReachKind.SILENT
-    connecting = socket.socket(_family(to), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    connecting = socket.socket(_address_family(to), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     try:
         async with asyncio.timeout(deadline_s):
             await asyncio.get_running_loop().sock_connect(connecting, (to.host, to.port))

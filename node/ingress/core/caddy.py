@@ -37,9 +37,9 @@ DIAL_TIMEOUT_S: Final = 1
 STREAM_CLOSE_DELAY_H: Final = 24  # how long a WebSocket outlives a configuration reload
 SHARED_HANDLER_ROUTES_MIN: Final = 100  # routes without options, on one port, that share a handler
 TRY_DURATION_S: Final = 10  # retries while no container accepts, as during a replacement
-_ACCESS: Final = "http.log.access"  # Caddy's name for its access log
+_ACCESS_LOGGER_NAME: Final = "http.log.access"  # Caddy's name for its access log
 # The latency (empty without a response), the gRPC status if any, and the upstream address.
-_UPSTREAM: Final = (
+_UPSTREAM_LOG_PLACEHOLDERS: Final = (
     "{http.reverse_proxy.upstream.latency} "
     "{http.response.header.Grpc-Status}{http.response.header.Trailer:Grpc-Status} "
     "{http.reverse_proxy.upstream.hostport}"
@@ -78,47 +78,49 @@ def caddy_config(
     names = sorted({host for target in https for host in target.route.hosts})
     challenges = [_acme_route(names, told.thumbprint)] if names and told.thumbprint else []
     to_https = [_redirect_route(names, "https://{http.request.host}")] if names else []
-    in_clear = _build_routes(http, [*challenges, *_redirects(http, "http")], to_https, proxy)
-    over_tls = _build_routes(https, _redirects(https, "https"), [], proxy)
-    # Caddy is to get no certificates by itself.
+    http_routes = _build_routes(
+        http, [*challenges, *_build_redirect_routes(http, "http")], to_https, proxy
+    )
+    https_routes = _build_routes(https, _build_redirect_routes(https, "https"), [], proxy)
+    # Caddy must not obtain certificates itself.
     common: Json = {"automatic_https": {"disable": True}, "logs": {}}
     servers = {
-        "http": {"listen": [":80"], "routes": in_clear, **common},
+        "http": {"listen": [":80"], "routes": http_routes, **common},
         "https": {
             "listen": [":443"],
-            "routes": over_tls,
+            "routes": https_routes,
             "tls_connection_policies": [{}],
             **common,
         },
     }
-    pairs = [
+    certificate_pairs = [
         {"certificate": certificate.chain.decode(), "key": certificate.private_key.decode()}
         for certificate in told.certificates
     ]
     # With OCSP stapling Caddy would query a server for each certificate before serving.
-    tls: Json = {"certificates": {"load_pem": pairs}, "disable_ocsp_stapling": True}
+    tls: Json = {"certificates": {"load_pem": certificate_pairs}, "disable_ocsp_stapling": True}
     return {
         "admin": {
             "listen": f"unix/{directory}/{SOCKET}",
             "origins": [HOST_HEADER],
             "config": {"persist": False},
         },
-        "logging": {"logs": _logs(directory, has_access_log=told.has_access_log)},
+        "logging": {"logs": _build_logging_config(directory, has_access_log=told.has_access_log)},
         "apps": {"http": {"servers": servers}, "tls": tls},
     }
 
 
-def _logs(directory: str, *, has_access_log: bool) -> Json:
+def _build_logging_config(directory: str, *, has_access_log: bool) -> Json:
     """Return the proxy's logs: sampled requests, warnings and, optionally, an access log.
 
-    Caddy 2.6 writes each request out for every log that has anything of its server, be it only
-    errors. That costs a tenth of the whole request: only the log that is counted is always there,
-    and a filter drops the text of the request.
+    Caddy 2.6 serializes each request for every log that includes its server, even an error log,
+    which adds a tenth to the cost of a request. So only the metrics log is always on, and a filter
+    drops the request's details.
     """
-    counted = {
+    metrics_log = {
         "level": "INFO",
-        "include": [_ACCESS],
-        "encoder": _encoder_without("request", "resp_headers", "size", "bytes_read"),
+        "include": [_ACCESS_LOGGER_NAME],
+        "encoder": _log_encoder_without_fields("request", "resp_headers", "size", "bytes_read"),
         "sampling": {"interval": 10**9, "first": SAMPLED_FROM, "thereafter": SAMPLE_EVERY},
         "writer": {
             "output": "file",
@@ -128,13 +130,13 @@ def _logs(directory: str, *, has_access_log: bool) -> Json:
             "roll_gzip": False,
         },
     }
-    logs: Json = {"default": {"level": "WARN", "exclude": ["http"]}, "requests": counted}
+    logs: Json = {"default": {"level": "WARN", "exclude": ["http"]}, "requests": metrics_log}
     if has_access_log:
         logs["access"] = {"level": "INFO", "include": ["http.log"], "writer": {"output": "stdout"}}
     return logs
 
 
-def _encoder_without(*fields: str) -> Json:
+def _log_encoder_without_fields(*fields: str) -> Json:
     """Return a log encoder that omits these fields."""
     dropped = {name: {"filter": "delete"} for name in fields}
     return {"format": "filter", "wrap": {"format": "json"}, "fields": dropped}
@@ -167,23 +169,23 @@ def _acme_route(names: list[str], thumbprint: str) -> Json:
     }
 
 
-def _redirects(targets: Iterable[IngressTarget], scheme: str) -> list[Json]:
+def _build_redirect_routes(targets: Iterable[IngressTarget], scheme: str) -> list[Json]:
     """Return the redirect routes for `redirect_from` host names."""
     routes = (target.route for target in targets if target.route.redirect_from)
     return [_redirect_route([*route.redirect_from], f"{scheme}://{route.host}") for route in routes]
 
 
-def _redirect_route(names: list[str], where: str) -> Json:
+def _redirect_route(names: list[str], target_url: str) -> Json:
     """Return a route that redirects these hosts, keeping the path and query."""
     response = {
         "handler": "static_response",
         "status_code": 308,
-        "headers": {"Location": [f"{where}{{http.request.uri}}"]},
+        "headers": {"Location": [f"{target_url}{{http.request.uri}}"]},
     }
     return {"match": [{"host": names}], "handle": [response], "terminal": True}
 
 
-def _option_handlers(route: IngressRoute) -> list[Json]:
+def _build_middleware_handlers(route: IngressRoute) -> list[Json]:
     """Return the middleware handlers for a route's options."""
     handlers: list[Json] = []
     if route.headers:
@@ -214,24 +216,27 @@ def _format_duration(time_s: float) -> str:
 def _build_routes(
     targets: list[IngressTarget], before: list[Json], after: list[Json], proxy: _ProxySettings
 ) -> list[Json]:
-    """Return a server's routes, of which the first that matches counts.
+    """Return a server's routes; the first match wins.
 
-    A proxy's handler costs Caddy half a millisecond at each change of any route. Where there are
-    many, those without options share one: they set variables, and what comes last reads them.
+    Each proxy handler adds half a millisecond to every reload. With many routes, those without
+    options share one handler: they set variables, which the last route reads.
     """
-    plain = [target for target in targets if target.vip and not _has_options(target.route)]
-    shared = set(map(id, plain if len(plain) >= SHARED_HANDLER_ROUTES_MIN else ()))
+    optionless = [target for target in targets if target.vip and not _has_options(target.route)]
+    shared = set(map(id, optionless if len(optionless) >= SHARED_HANDLER_ROUTES_MIN else ()))
     routes = [*before]
     for target in targets:
         if id(target) in shared:
             values = {
-                "to": _upstream_name(target),
+                "to": _upstream_dns_name(target),
                 "port": str(target.route.port),
                 "vip": target.vip,
             }
             values["tag"] = route_tag(target)
             routes.append(
-                {"match": [_match(target.route)], "handle": [{"handler": "vars", **values}]}
+                {
+                    "match": [_build_route_matcher(target.route)],
+                    "handle": [{"handler": "vars", **values}],
+                }
             )
         else:
             routes.append(_proxy_route(target, proxy))
@@ -254,32 +259,32 @@ def _build_routes(
 
 def _has_options(route: IngressRoute) -> bool:
     """Return whether a route has a handler of its own."""
-    return bool(_option_handlers(route) or route.sticky or route.grpc or route.timeout_s)
+    return bool(_build_middleware_handlers(route) or route.sticky or route.grpc or route.timeout_s)
 
 
-def _match(route: IngressRoute) -> Json:
+def _build_route_matcher(route: IngressRoute) -> Json:
     match: Json = {"host": [route.host]}
     if route.path:
         match["path"] = [route.path, f"{route.path}/*"]
     return match
 
 
-def _upstream_name(target: IngressTarget) -> str:
+def _upstream_dns_name(target: IngressTarget) -> str:
     """Return the DNS name that resolves to a service's containers."""
     service = target.service
     return f"{TASKS}.{dns_label(service.service)}.{service.project}.{ZONE}."
 
 
 def _log_tag_handler(tag: str) -> Json:
-    """Return the handler that names the route and who answered in the log of requests.
+    """Return the handler that adds the route and the upstream to the request log.
 
-    That log has no other field that a route may fill in Caddy 2.6.
+    In Caddy 2.6 the user id is the only field of that log that a route can set.
     """
     return {
         "handler": "map",
         "source": "-",
         "destinations": ["{http.auth.user.id}"],
-        "mappings": [{"input": "-", "outputs": [f"{tag} {_UPSTREAM}"]}],
+        "mappings": [{"input": "-", "outputs": [f"{tag} {_UPSTREAM_LOG_PLACEHOLDERS}"]}],
     }
 
 
@@ -288,13 +293,13 @@ def _proxy_route(target: IngressTarget, proxy: _ProxySettings) -> Json:
     route, service = target.route, target.service
     cookie = f"replica-{service.project}-{service.service}"
     policy = {"policy": "cookie", "name": cookie} if route.sticky else {"policy": "random"}
-    handler = _proxy_handler(_upstream_name(target), str(route.port), target.vip, policy, proxy)
+    handler = _proxy_handler(_upstream_dns_name(target), str(route.port), target.vip, policy, proxy)
     if route.grpc:
         handler["transport"]["versions"] = ["h2c", "2"]
     if route.timeout_s:
         handler["transport"]["response_header_timeout"] = _format_duration(route.timeout_s)
-    handlers = [_log_tag_handler(route_tag(target)), *_option_handlers(route), handler]
-    return {"match": [_match(route)], "handle": handlers, "terminal": True}
+    handlers = [_log_tag_handler(route_tag(target)), *_build_middleware_handlers(route), handler]
+    return {"match": [_build_route_matcher(route)], "handle": handlers, "terminal": True}
 
 
 def _proxy_handler(name: str, port: str, vip: str, policy: Json, proxy: _ProxySettings) -> Json:

@@ -25,31 +25,31 @@ ENTRIES_MAX: Final = 10_000  # (route, task) pairs; the least recently used are 
 
 # UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS
 _GRPC_SERVER_FAULTS: Final = frozenset({"2", "4", "12", "13", "14", "15"})
-_CLIENT_CLOSED: Final = 499
+_STATUS_CLIENT_CLOSED: Final = 499
 
 _Key = tuple[str, TaskId | None]
 
 
-class _Outcome(enum.Enum):
+class _RequestOutcome(enum.Enum):
     SUCCESS = enum.auto()
     CLIENT_ERROR = enum.auto()
     ERROR = enum.auto()
     SILENT_ERROR = enum.auto()
 
 
-def _outcome(status: int, details: list[str]) -> _Outcome:
+def _classify_request(status: int, details: list[str]) -> _RequestOutcome:
     """Classify a request by its status, and the latency and gRPC status of its log line.
 
     Caddy logs status 0 when the client gave up first. Version 2.6 does for a WebSocket, too.
     """
     latency, grpc_status, *_ = (*details, "", "")
     if status >= 500:
-        return _Outcome.ERROR
-    if (status in (0, _CLIENT_CLOSED) and not latency) or grpc_status in _GRPC_SERVER_FAULTS:
-        return _Outcome.SILENT_ERROR
+        return _RequestOutcome.ERROR
+    if (status in (0, _STATUS_CLIENT_CLOSED) and not latency) or grpc_status in _GRPC_SERVER_FAULTS:
+        return _RequestOutcome.SILENT_ERROR
     if status >= 400 or grpc_status not in ("", "0"):
-        return _Outcome.CLIENT_ERROR
-    return _Outcome.SUCCESS
+        return _RequestOutcome.CLIENT_ERROR
+    return _RequestOutcome.SUCCESS
 
 
 def route_tag(target: IngressTarget) -> str:
@@ -63,13 +63,13 @@ class RequestCounter:
 
     def __init__(self) -> None:
         """Start at zero."""
-        self._entries: dict[_Key, RouteRequests] = {}
-        self._rest = b""
-        self._seconds: dict[str, tuple[float, int]] = {}  # by level: its begin, lines until now
+        self._counts_by_route_and_task: dict[_Key, RouteRequests] = {}
+        self._partial_line = b""
+        self._sampling_windows_by_level: dict[str, tuple[float, int]] = {}  # (start, line count)
 
     def entries(self) -> tuple[RouteRequests, ...]:
         """Return all counts; may be called from any thread."""
-        return tuple(self._entries.copy().values())
+        return tuple(self._counts_by_route_and_task.copy().values())
 
     def take(self, data: bytes, task_of: Callable[[ServiceKey, str], TaskId | None]) -> None:
         """Count the requests of a piece of the log, which may end within a line.
@@ -78,42 +78,49 @@ class RequestCounter:
             data: What follows the last piece.
             task_of: Returns the task of a service that has an address.
         """
-        *lines, self._rest = (self._rest + data).split(b"\n")
+        *lines, self._partial_line = (self._partial_line + data).split(b"\n")
         for line in lines:
             try:
                 record = json.loads(line)
-                weight = self._weight(str(record["level"]), float(record["ts"]))
+                weight = self._sample_weight(str(record["level"]), float(record["ts"]))
                 name, url, *details, upstream = str(record["user_id"]).split(" ")
-                status, took_s = int(record["status"]), float(record["duration"])
+                status, duration_s = int(record["status"]), float(record["duration"])
             except (ValueError, LookupError, TypeError):
-                continue  # of no route, or cut off when the file was full
+                continue  # not from a route, or truncated when the file rotated
             project, _, service = name.partition("/")
             key = ServiceKey(project, service)
             task_id = task_of(key, upstream.rpartition(":")[0].strip("[]")) if upstream else None
-            self._add(RouteRequests(key, url, task_id), weight, _outcome(status, details), took_s)
+            self._add_requests(
+                RouteRequests(key, url, task_id),
+                weight,
+                _classify_request(status, details),
+                duration_s,
+            )
 
-    def _weight(self, level: str, at_s: float) -> int:
+    def _sample_weight(self, level: str, at_s: float) -> int:
         """Return how many requests a log line represents."""
-        since_s, lines = self._seconds.get(level, (0.0, 0))
+        since_s, lines = self._sampling_windows_by_level.get(level, (0.0, 0))
         if not since_s <= at_s < since_s + 1.0:
             since_s, lines = at_s, 0
-        self._seconds[level] = since_s, lines + 1
+        self._sampling_windows_by_level[level] = since_s, lines + 1
         return 1 if lines < SAMPLED_FROM else SAMPLE_EVERY
 
-    def _add(self, new: RouteRequests, count: int, outcome: _Outcome, took_s: float) -> None:
+    def _add_requests(
+        self, new: RouteRequests, count: int, outcome: _RequestOutcome, duration_s: float
+    ) -> None:
         key = (new.url, new.task_id)
-        known = self._entries.pop(key, new)
-        durations = list(known.durations or (0,) * len(DURATIONS_S))
-        durations[bisect_left(DURATIONS_S, took_s)] += count
-        self._entries[key] = RouteRequests(
+        totals = self._counts_by_route_and_task.pop(key, new)
+        durations = list(totals.durations or (0,) * len(DURATIONS_S))
+        durations[bisect_left(DURATIONS_S, duration_s)] += count
+        self._counts_by_route_and_task[key] = RouteRequests(
             new.service,
             new.url,
             new.task_id,
-            known.requests + count,
-            known.errors + count * (outcome is _Outcome.ERROR),
+            totals.requests + count,
+            totals.errors + count * (outcome is _RequestOutcome.ERROR),
             tuple(durations),
-            known.silent_errors + count * (outcome is _Outcome.SILENT_ERROR),
-            known.client_errors + count * (outcome is _Outcome.CLIENT_ERROR),
+            totals.silent_errors + count * (outcome is _RequestOutcome.SILENT_ERROR),
+            totals.client_errors + count * (outcome is _RequestOutcome.CLIENT_ERROR),
         )
-        if len(self._entries) > ENTRIES_MAX:
-            del self._entries[next(iter(self._entries))]
+        if len(self._counts_by_route_and_task) > ENTRIES_MAX:
+            del self._counts_by_route_and_task[next(iter(self._counts_by_route_and_task))]

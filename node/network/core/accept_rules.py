@@ -28,16 +28,18 @@ __all__ = ["DOCKER_RAW", "DOCKER_TABLE", "accept_steps", "find_dray_handles", "f
 
 DOCKER_TABLE: Final = "docker-bridges"  # of Docker's nftables backend
 DOCKER_RAW: Final = "raw-PREROUTING"
-_DOCKER_FORWARD: Final = f"filter-forward-in__{BRIDGE}"
+_DOCKER_FORWARD_CHAIN: Final = f"filter-forward-in__{BRIDGE}"
 _DNS_PORT: Final = 53
 # What `accept_steps` has added for whichever subnet the node had, as `iptables -S` prints it.
-_DRAY_RULE: Final = re.compile(
+_DRAY_RULE_PATTERN: Final = re.compile(
     rf"-A (?:(?:FORWARD|DOCKER-USER) -[io] (?:{BRIDGE}|{TUNNEL})"
     rf"|INPUT -d \S+ -i {BRIDGE} -p (?:udp -m udp|tcp -m tcp) --dport {_DNS_PORT}"
     rf"|INPUT -d \S+ -i {TUNNEL} -p icmp -m icmp --icmp-type 8"
     rf"|PREROUTING -d \S+ -i {TUNNEL}) -j ACCEPT"
 )
-_DRAY_RULE_HANDLE: Final = re.compile(rf'iifname "{TUNNEL}" ip daddr \S+ accept # handle (\d+)')
+_DRAY_RULE_HANDLE_PATTERN: Final = re.compile(
+    rf'iifname "{TUNNEL}" ip daddr \S+ accept # handle (\d+)'
+)
 
 
 def accept_steps(layout: Layout, observed: ObservedNetwork) -> Iterator[Step]:
@@ -46,7 +48,7 @@ def accept_steps(layout: Layout, observed: ObservedNetwork) -> Iterator[Step]:
     yield from _plan_input_rules(layout, observed)
     network = observed.docker_network
     if network is not None and not network.is_open:
-        yield from _plan_docker_bypass(layout, observed)
+        yield from _plan_docker_accept_rules(layout, observed)
 
 
 def _plan_forward_rules(observed: ObservedNetwork) -> Iterator[Step]:
@@ -66,10 +68,16 @@ def _plan_forward_rules(observed: ObservedNetwork) -> Iterator[Step]:
 
 def _plan_input_rules(layout: Layout, observed: ObservedNetwork) -> Iterator[Step]:
     gateway = f"-d {layout.gateway}/32"
-    names = "the machine's firewall does not accept containers' DNS queries"
+    dns_problem = "the machine's firewall does not accept containers' DNS queries"
     for rule, problem in (
-        (f"{gateway} -i {BRIDGE} -p udp -m udp --dport {_DNS_PORT} -j ACCEPT", f"{names} (UDP)"),
-        (f"{gateway} -i {BRIDGE} -p tcp -m tcp --dport {_DNS_PORT} -j ACCEPT", f"{names} (TCP)"),
+        (
+            f"{gateway} -i {BRIDGE} -p udp -m udp --dport {_DNS_PORT} -j ACCEPT",
+            f"{dns_problem} (UDP)",
+        ),
+        (
+            f"{gateway} -i {BRIDGE} -p tcp -m tcp --dport {_DNS_PORT} -j ACCEPT",
+            f"{dns_problem} (TCP)",
+        ),
         (
             f"{gateway} -i {TUNNEL} -p icmp -m icmp --icmp-type 8 -j ACCEPT",
             "the machine's firewall does not accept other nodes' pings through the tunnel",
@@ -79,7 +87,7 @@ def _plan_input_rules(layout: Layout, observed: ObservedNetwork) -> Iterator[Ste
             yield Step(StepKind.ACCEPT_RULE, f"-I INPUT {rule}", problem)
 
 
-def _plan_docker_bypass(layout: Layout, observed: ObservedNetwork) -> Iterator[Step]:
+def _plan_docker_accept_rules(layout: Layout, observed: ObservedNetwork) -> Iterator[Step]:
     problem = "Docker drops what other nodes send to containers of this node"
     if observed.raw_rules is not None:
         rule = f"PREROUTING -d {layout.subnet} -i {TUNNEL} -j ACCEPT"
@@ -87,7 +95,7 @@ def _plan_docker_bypass(layout: Layout, observed: ObservedNetwork) -> Iterator[S
             yield Step(StepKind.ACCEPT_RULE, f"-t raw -I {rule}", problem)
     for chain, rule in (
         (DOCKER_RAW, f'iifname "{TUNNEL}" ip daddr {layout.subnet} accept'),
-        (_DOCKER_FORWARD, "accept"),
+        (_DOCKER_FORWARD_CHAIN, "accept"),
     ):
         rules = observed.docker_chains.get(chain)
         if rules is not None and rule not in map(str.strip, rules.splitlines()):
@@ -97,15 +105,15 @@ def _plan_docker_bypass(layout: Layout, observed: ObservedNetwork) -> Iterator[S
 
 def _rules_before(rules: Sequence[str], end: str) -> Sequence[str]:
     """Return the rules before the first one that ends with `end`."""
-    at = next((at for at, rule in enumerate(rules) if rule.endswith(end)), len(rules))
-    return rules[:at]
+    index = next((index for index, rule in enumerate(rules) if rule.endswith(end)), len(rules))
+    return rules[:index]
 
 
 def find_dray_rules(rules: Iterable[str]) -> list[str]:
     """Return dray's own rules among iptables rules; see `ObservedNetwork`."""
-    return [rule for rule in rules if _DRAY_RULE.fullmatch(rule)]
+    return [rule for rule in rules if _DRAY_RULE_PATTERN.fullmatch(rule)]
 
 
 def find_dray_handles(listing: str) -> list[int]:
     """Return the handles of dray's rules in `DOCKER_RAW`, as `nft -a list chain` printed it."""
-    return [int(match[1]) for match in _DRAY_RULE_HANDLE.finditer(listing)]
+    return [int(match[1]) for match in _DRAY_RULE_HANDLE_PATTERN.finditer(listing)]

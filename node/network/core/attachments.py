@@ -16,7 +16,7 @@ from dray.node.network.core.table.load_balancing import NodePort
 
 __all__ = ["AttachedTask", "Attachments", "adopt_address", "pack", "release_address", "unpack"]
 
-_FORMAT: Final = 1
+_FILE_FORMAT_VERSION: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,8 +48,8 @@ def adopt_address(attachments: Attachments, task_id: TaskId, address: str) -> At
     A task that the file does not have is on no Compose network until it is attached again.
     """
     pool = adopt(attachments.pool, task_id, address)
-    remembered = attachments.tasks.get(task_id)
-    is_known = remembered is not None and remembered.filtered.address == address
+    saved_task = attachments.tasks.get(task_id)
+    is_known = saved_task is not None and saved_task.filtered.address == address
     if pool is attachments.pool and (is_known or pool.held.get(task_id) != address):
         return attachments
     tasks = {
@@ -59,8 +59,8 @@ def adopt_address(attachments: Attachments, task_id: TaskId, address: str) -> At
     }
     known = tasks.get(task_id)
     if known is None or known.filtered.address != address:
-        filtered = LocalTask(address, derive_mac_address(address), (), may_leave=True)
-        tasks[task_id] = AttachedTask(ServiceKey("", ""), filtered)
+        firewall_info = LocalTask(address, derive_mac_address(address), (), may_leave=True)
+        tasks[task_id] = AttachedTask(ServiceKey("", ""), firewall_info)
     return Attachments(pool, tasks)
 
 
@@ -86,7 +86,7 @@ def pack(attachments: Attachments) -> bytes:
     }
     pool = attachments.pool
     content = {
-        "format": _FORMAT,
+        "format": _FILE_FORMAT_VERSION,
         "subnet": pool.subnet,
         "held": dict(pool.held),
         "resting": dict(pool.resting),
@@ -105,7 +105,7 @@ def unpack(data: bytes | None, subnet: str) -> Attachments:
     empty = Attachments(empty_pool(subnet))
     try:
         content = json.loads(data or b"{}")
-        if content.get("format") != _FORMAT or content["subnet"] != empty.pool.subnet:
+        if content.get("format") != _FILE_FORMAT_VERSION or content["subnet"] != empty.pool.subnet:
             return empty
         pool = Pool(
             subnet=str(content["subnet"]),

@@ -38,7 +38,7 @@ PREFIX_LENGTH_MIN: Final = 16  # of a node's subnet; 65,533 addresses
 PREFIX_LENGTH_MAX: Final = 29  # five addresses
 SEARCHED_MAX: Final = 2**16  # addresses; the rest of a larger IPv6 subnet is not used
 
-_Network: TypeAlias = "ipaddress.IPv4Network | ipaddress.IPv6Network"
+_IpNetwork: TypeAlias = "ipaddress.IPv4Network | ipaddress.IPv6Network"
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,7 @@ def empty_pool(subnet: str) -> Pool:
     Raises:
         InvalidRequest: The subnet is malformed, too small or too large.
     """
-    network = _network(subnet)
+    network = _parse_subnet(subnet)
     if not PREFIX_LENGTH_MIN <= network.prefixlen <= PREFIX_LENGTH_MAX and network.version == 4:
         raise InvalidRequest(
             f"a node's subnet has a prefix of {PREFIX_LENGTH_MIN} to {PREFIX_LENGTH_MAX} bits, "
@@ -99,7 +99,7 @@ def empty_pool(subnet: str) -> Pool:
 @functools.lru_cache(maxsize=4_096)  # called for every peer whenever one of them changes
 def gateway(subnet: str) -> str:
     """Return the address of the node itself in its subnet: the first one."""
-    return str(_network(subnet)[1])
+    return str(_parse_subnet(subnet)[1])
 
 
 def allocate(pool: Pool, task_id: TaskId, now_unix_s: float) -> Allocated | NoAddress:
@@ -112,9 +112,9 @@ def allocate(pool: Pool, task_id: TaskId, now_unix_s: float) -> Allocated | NoAd
     """
     if held := pool.held.get(task_id):
         return Allocated(pool, held)
-    address = _next_free(pool, now_unix_s) or _oldest_quarantined(pool, now_unix_s)
+    address = _next_free_address(pool, now_unix_s) or _oldest_reusable_address(pool, now_unix_s)
     if address is not None:
-        return _assign(pool, task_id, address)
+        return _assign_address(pool, task_id, address)
     oldest_s = min(pool.resting.values(), default=None)
     if oldest_s is None:
         return NoAddress(
@@ -133,8 +133,8 @@ def allocate(pool: Pool, task_id: TaskId, now_unix_s: float) -> Allocated | NoAd
 def adopt(pool: Pool, task_id: TaskId, address: str) -> Pool:
     """Return the pool with a task holding the address of its running container.
 
-    The engine's word counts: another task loses the address. Without a change the pool itself is
-    returned, as a daemon that starts calls this for every container.
+    The engine is authoritative: another task loses the address. If nothing changes, the same pool
+    is returned, because a starting daemon calls this for every container.
     """
     if not _is_allocatable(pool, address) or pool.held.get(task_id) == address:
         return pool
@@ -149,25 +149,25 @@ def release(pool: Pool, task_id: TaskId, now_unix_s: float) -> Pool:
     if address is None:
         return pool
     held = {task: other for task, other in pool.held.items() if task != task_id}
-    resting = {**pool.resting, address: now_unix_s}
-    return replace(pool, held=held, resting=resting)
+    quarantined = {**pool.resting, address: now_unix_s}
+    return replace(pool, held=held, resting=quarantined)
 
 
-def _assign(pool: Pool, task_id: TaskId, address: str) -> Allocated:
+def _assign_address(pool: Pool, task_id: TaskId, address: str) -> Allocated:
     held = {**pool.held, task_id: address}
-    resting = _without_address(pool.resting, address)
-    return Allocated(replace(pool, held=held, resting=resting, last=address), address)
+    quarantined = _without_address(pool.resting, address)
+    return Allocated(replace(pool, held=held, resting=quarantined, last=address), address)
 
 
-def _next_free(pool: Pool, now_unix_s: float) -> str | None:
+def _next_free_address(pool: Pool, now_unix_s: float) -> str | None:
     """Return the next free, unquarantined address after the last allocated one."""
-    network = _network(pool.subnet)
+    network = _parse_subnet(pool.subnet)
     base = int(network.network_address)
     # A release in the future was dated by a wrong clock, and must not block its address until then.
-    resting = (
+    quarantined = (
         address for address, at_s in pool.resting.items() if abs(now_unix_s - at_s) < QUARANTINE_S
     )
-    taken = {*pool.held.values(), *resting}
+    taken = {*pool.held.values(), *quarantined}
     # Neither the network's own address, the gateway's nor the broadcast address.
     count = min(network.num_addresses, SEARCHED_MAX) - 3
     start = int(ipaddress.ip_address(pool.last)) - base - 1 if pool.last else 0
@@ -178,7 +178,7 @@ def _next_free(pool: Pool, now_unix_s: float) -> str | None:
     return None
 
 
-def _oldest_quarantined(pool: Pool, now_unix_s: float) -> str | None:
+def _oldest_reusable_address(pool: Pool, now_unix_s: float) -> str | None:
     ready = [
         (since_s, address)
         for address, since_s in pool.resting.items()
@@ -189,7 +189,7 @@ def _oldest_quarantined(pool: Pool, now_unix_s: float) -> str | None:
 
 def _is_allocatable(pool: Pool, address: str) -> bool:
     """Return whether an address of the subnet can be a task's."""
-    network = _network(pool.subnet)
+    network = _parse_subnet(pool.subnet)
     try:
         number = ipaddress.ip_address(address)
     except ValueError:
@@ -202,7 +202,7 @@ def _without_address(resting: Mapping[str, float], address: str) -> Mapping[str,
     return {other: since_s for other, since_s in resting.items() if other != address}
 
 
-def _network(subnet: str) -> _Network:
+def _parse_subnet(subnet: str) -> _IpNetwork:
     try:
         return ipaddress.ip_network(subnet)
     except ValueError as error:

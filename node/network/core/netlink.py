@@ -22,28 +22,28 @@ HEADER: Final = struct.Struct("=IHHII")  # length, type, flags, sequence number,
 ATTRIBUTE: Final = struct.Struct("=HH")  # length, type
 ACK: Final = 4  # a flag: the kernel also responds on success
 
-_REQUEST: Final = 1
-_TYPE_BITS: Final = 0x3FFF
-_STATUS: Final = struct.Struct("=i")
+_NLM_F_REQUEST: Final = 1
+_ATTRIBUTE_TYPE_MASK: Final = 0x3FFF
+_ERRNO_FIELD: Final = struct.Struct("=i")
 
 
 def request(kind: int, flags: int, number: int, body: bytes) -> bytes:
     """Return a message to the kernel, with a sequence number."""
-    return HEADER.pack(HEADER.size + len(body), kind, _REQUEST | flags, number, 0) + body
+    return HEADER.pack(HEADER.size + len(body), kind, _NLM_F_REQUEST | flags, number, 0) + body
 
 
 def messages(data: bytes) -> Iterator[tuple[int, int, bytes]]:
     """Yield type, sequence number and body of the messages in a datagram."""
-    at = 0
-    while at + HEADER.size <= len(data):
-        length, kind, _, sequence, _ = HEADER.unpack_from(data, at)
-        yield kind, sequence, data[at + HEADER.size : at + length]
-        at += aligned_length(max(length, HEADER.size))
+    offset = 0
+    while offset + HEADER.size <= len(data):
+        length, kind, _, sequence, _ = HEADER.unpack_from(data, offset)
+        yield kind, sequence, data[offset + HEADER.size : offset + length]
+        offset += aligned_length(max(length, HEADER.size))
 
 
 def error_number(answer: bytes) -> int:
     """Return the errno in the body of an acknowledgement or end of dump; 0 means success."""
-    return -int(_STATUS.unpack_from(answer)[0])
+    return -int(_ERRNO_FIELD.unpack_from(answer)[0])
 
 
 def aligned_length(length: int) -> int:
@@ -53,11 +53,11 @@ def aligned_length(length: int) -> int:
 
 def attributes(data: bytes) -> dict[int, bytes]:
     """Return attributes by type, each with its header and padding."""
-    by_type, at = {}, 0
-    while at + ATTRIBUTE.size <= len(data):
-        length, kind = ATTRIBUTE.unpack_from(data, at)
-        end = at + aligned_length(max(length, ATTRIBUTE.size))
-        by_type[kind & _TYPE_BITS], at = data[at:end], end
+    by_type, offset = {}, 0
+    while offset + ATTRIBUTE.size <= len(data):
+        length, kind = ATTRIBUTE.unpack_from(data, offset)
+        end = offset + aligned_length(max(length, ATTRIBUTE.size))
+        by_type[kind & _ATTRIBUTE_TYPE_MASK], offset = data[offset:end], end
     return by_type
 
 

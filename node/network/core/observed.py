@@ -29,8 +29,8 @@ __all__ = [
 ]
 
 _Json: TypeAlias = "Mapping[str, object]"
-_CHAIN: Final = re.compile(r"^\tchain (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
-_ELEMENTS: Final = re.compile(r"elements = \{(.*?)\}", re.DOTALL)
+_NFT_CHAIN_PATTERN: Final = re.compile(r"^\tchain (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
+_NFT_ELEMENTS_PATTERN: Final = re.compile(r"elements = \{(.*?)\}", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,12 +257,12 @@ def table_chains(listing: str, table: str) -> dict[str, str]:
     """
     _, _, rest = f"\n{listing}".partition(f"\ntable {table} {{")
     table_text, _, _ = rest.partition("\n}\n")
-    return {match[1]: match[2] for match in _CHAIN.finditer(f"{table_text}\n")}
+    return {match[1]: match[2] for match in _NFT_CHAIN_PATTERN.finditer(f"{table_text}\n")}
 
 
 def set_elements(listing: str) -> frozenset[str]:
     """Return the elements of a set that `nft list set` printed."""
-    match = _ELEMENTS.search(listing)
+    match = _NFT_ELEMENTS_PATTERN.search(listing)
     elements = match[1].split(",") if match else ()
     return frozenset(text for element in elements if (text := element.strip()))
 

@@ -52,7 +52,7 @@ __all__ = [
 
 TUNNEL_ID: Final = 7_777
 MTU_MIN: Final = 1_280  # bytes; below it common programs and protocols fail
-_REFUSED_METRIC: Final = 9_998  # of the route for addresses that no node has
+_REJECT_ROUTE_METRIC: Final = 9_998  # of the route for addresses that no node has
 GUARD_METRIC: Final = 9_999  # of the one that replaces it while there is no bridge
 
 SYSCTLS: Final = {
@@ -63,7 +63,7 @@ SYSCTLS: Final = {
     f"net.ipv4.conf.{BRIDGE}.route_localnet": "1",
     f"net.ipv4.conf.{TUNNEL}.route_localnet": "1",
 }
-_NO_MTUS: Final[Mapping[str, int]] = MappingProxyType({})
+_NO_PATH_MTUS: Final[Mapping[str, int]] = MappingProxyType({})
 _BRIDGE_NETFILTER_SYSCTL: Final = (
     "net.bridge.bridge-nf-call-iptables"  # exists once br_netfilter is loaded
 )
@@ -97,7 +97,7 @@ def docker_network(config: NetworkConfig, mtu: int) -> DockerNetwork:
 
 
 def plan(
-    config: NetworkConfig, observed: ObservedNetwork, path_mtus: Mapping[str, int] = _NO_MTUS
+    config: NetworkConfig, observed: ObservedNetwork, path_mtus: Mapping[str, int] = _NO_PATH_MTUS
 ) -> Plan:
     """Return the steps that bring the host's network to the desired state.
 
@@ -113,9 +113,9 @@ def plan(
     if blocked:
         return Plan(blocked=blocked)
     mtu = _container_mtu(config, observed)
-    steps = list(_plan_modules(observed))
+    steps = list(_plan_kernel_modules(observed))
     waiting: tuple[str, ...] = ()
-    if BRIDGE not in observed.links or _network_differs(config, observed, mtu):
+    if BRIDGE not in observed.links or _docker_network_needs_change(config, observed, mtu):
         if observed.is_engine_there:
             # Without forwarding Docker's nftables backend refuses to make a network.
             steps += _plan_sysctls(observed, ("net.ipv4.ip_forward",))
@@ -180,7 +180,7 @@ def _container_mtu(config: NetworkConfig, observed: ObservedNetwork) -> int:
     return max(MTU_MIN, (underlay.mtu if underlay else 1_500) - ENCAPSULATION_BYTES)
 
 
-def _plan_modules(observed: ObservedNetwork) -> Iterator[Step]:
+def _plan_kernel_modules(observed: ObservedNetwork) -> Iterator[Step]:
     if _BRIDGE_NETFILTER_SYSCTL not in observed.sysctls:
         yield Step(
             StepKind.MODULE,
@@ -190,7 +190,9 @@ def _plan_modules(observed: ObservedNetwork) -> Iterator[Step]:
         )
 
 
-def _network_differs(config: NetworkConfig, observed: ObservedNetwork, mtu: int) -> bool:
+def _docker_network_needs_change(
+    config: NetworkConfig, observed: ObservedNetwork, mtu: int
+) -> bool:
     network = observed.docker_network
     if not observed.is_engine_there:
         return False
@@ -217,7 +219,7 @@ def _network_differs(config: NetworkConfig, observed: ObservedNetwork, mtu: int)
 def _plan_docker_network(
     config: NetworkConfig, observed: ObservedNetwork, mtu: int
 ) -> Iterator[Step]:
-    if observed.docker_network is not None and _network_differs(config, observed, mtu):
+    if observed.docker_network is not None and _docker_network_needs_change(config, observed, mtu):
         yield Step(
             StepKind.REMOVE_DOCKER_NETWORK,
             DOCKER_NETWORK,
@@ -237,12 +239,12 @@ def _plan_docker_network(
 def _plan_bridge(config: NetworkConfig, observed: ObservedNetwork) -> Iterator[Step]:
     bridge = observed.links[BRIDGE]
     address = layout(config).gateway_interface
-    hardware = derive_mac_address(layout(config).gateway)
-    if bridge.hardware != hardware:
+    mac_address = derive_mac_address(layout(config).gateway)
+    if bridge.hardware != mac_address:
         # Always the same one, so that containers still find a bridge that was made again.
         yield Step(
             StepKind.IP,
-            f"link set {BRIDGE} address {hardware}",
+            f"link set {BRIDGE} address {mac_address}",
             f"the bridge {BRIDGE} has the wrong hardware address",
         )
     if not bridge.is_up:
@@ -274,18 +276,18 @@ def _plan_bridge(config: NetworkConfig, observed: ObservedNetwork) -> Iterator[S
 
 def _plan_tunnel(config: NetworkConfig, observed: ObservedNetwork, mtu: int) -> Iterator[Step]:
     tunnel = observed.links.get(TUNNEL)
-    is_right = tunnel is not None and _is_our_tunnel(tunnel, config)
-    if tunnel is not None and not is_right:
+    is_configured = tunnel is not None and _is_tunnel_configured(tunnel, config)
+    if tunnel is not None and not is_configured:
         problem = f"the tunnel {TUNNEL} has wrong options"
         yield Step(StepKind.IP, f"link delete {TUNNEL}", problem)
-    if not is_right:
+    if not is_configured:
         yield Step(
             StepKind.IP,
             f"link add {TUNNEL} address {_tunnel_mac(config.subnet)} type vxlan "
             f"id {TUNNEL_ID} dstport {TUNNEL_PORT} local {config.address} nolearning noudpcsum",
             f"the tunnel {TUNNEL} to the other nodes is missing",
         )
-    if not is_right or (tunnel is not None and (tunnel.mtu != mtu or not tunnel.is_up)):
+    if not is_configured or (tunnel is not None and (tunnel.mtu != mtu or not tunnel.is_up)):
         yield Step(
             StepKind.IP,
             f"link set {TUNNEL} mtu {mtu} up",
@@ -293,7 +295,7 @@ def _plan_tunnel(config: NetworkConfig, observed: ObservedNetwork, mtu: int) -> 
         )
 
 
-def _is_our_tunnel(link: Link, config: NetworkConfig) -> bool:
+def _is_tunnel_configured(link: Link, config: NetworkConfig) -> bool:
     wanted = {
         "id": str(TUNNEL_ID),
         "port": str(TUNNEL_PORT),
@@ -311,7 +313,7 @@ def _is_our_tunnel(link: Link, config: NetworkConfig) -> bool:
 
 
 @functools.lru_cache(maxsize=4_096)  # called for every peer in every check
-def _next_hop(subnet: str) -> str:
+def _tunnel_next_hop(subnet: str) -> str:
     """Return the address that stands for a node in its peers' routes: the subnet's first one."""
     return str(ipaddress.ip_network(subnet)[0])
 
@@ -319,7 +321,7 @@ def _next_hop(subnet: str) -> str:
 @functools.lru_cache(maxsize=4_096)
 def _tunnel_mac(subnet: str) -> str:
     """Return the hardware address of a node's end of the tunnel."""
-    return derive_mac_address(_next_hop(subnet))
+    return derive_mac_address(_tunnel_next_hop(subnet))
 
 
 def _plan_routes(
@@ -345,7 +347,7 @@ def _plan_routes(
         # On the bridge the filter refuses them at once, with a reset for TCP.
         (
             config.range_cidr,
-            _REFUSED_METRIC,
+            _REJECT_ROUTE_METRIC,
             "packets to addresses without a node are not rejected",
         ),
     ):
@@ -375,19 +377,21 @@ class _TunnelEntries:
 
 
 def peer_steps(
-    before: NetworkConfig, config: NetworkConfig, path_mtus: Mapping[str, int] = _NO_MTUS
+    before: NetworkConfig, config: NetworkConfig, path_mtus: Mapping[str, int] = _NO_PATH_MTUS
 ) -> tuple[Step, ...] | None:
-    """Return the steps from one configuration to the next; None: observe the machine and `plan`.
+    """Return the steps between two configurations, or None if a full `plan` is needed.
 
-    When only peers came, went or moved, the entries of their subnets are all that changes. See
-    `plan` for `path_mtus`.
+    If only peers were added, removed or moved, just the entries of their subnets change. See `plan`
+    for `path_mtus`.
     """
     if replace(before, peers=()) != replace(config, peers=()):
         return None
     subnets = {peer.subnet for peer in {*before.peers} ^ {*config.peers}}
     old, new = (_filter_peers(subnets, version) for version in (before, config))
     return tuple(
-        _diff_tunnel_entries(_wanted_entries(old, path_mtus), _wanted_entries(new, path_mtus))
+        _diff_tunnel_entries(
+            _desired_tunnel_entries(old, path_mtus), _desired_tunnel_entries(new, path_mtus)
+        )
     )
 
 
@@ -400,24 +404,24 @@ def _plan_peers(
     config: NetworkConfig, observed: ObservedNetwork, path_mtus: Mapping[str, int]
 ) -> Iterator[Step]:
     tunnel = observed.links.get(TUNNEL)
-    if tunnel is None or not _is_our_tunnel(tunnel, config):
+    if tunnel is None or not _is_tunnel_configured(tunnel, config):
         actual = _TunnelEntries({}, {}, {})  # the kernel drops them with the device
     elif not tunnel.is_up:
         actual = _TunnelEntries({}, {}, observed.ends)
     else:
         routes = {route.destination: route for route in observed.routes if route.device == TUNNEL}
         actual = _TunnelEntries(routes, observed.neighbours, observed.ends)
-    yield from _diff_tunnel_entries(actual, _wanted_entries(config, path_mtus))
+    yield from _diff_tunnel_entries(actual, _desired_tunnel_entries(config, path_mtus))
 
 
-def _wanted_entries(config: NetworkConfig, path_mtus: Mapping[str, int]) -> _TunnelEntries:
+def _desired_tunnel_entries(config: NetworkConfig, path_mtus: Mapping[str, int]) -> _TunnelEntries:
     source = layout(config).gateway
     routes: dict[str, Route] = {}
     neighbours: dict[str, str] = {}
     ends: dict[str, str] = {}
     for peer in config.peers:
         if peer.subnet and peer.node_id != config.node_id:
-            router = _next_hop(peer.subnet)
+            router = _tunnel_next_hop(peer.subnet)
             mtu = path_mtus.get(peer.subnet, 0)
             routes[peer.subnet] = Route(peer.subnet, TUNNEL, gateway=router, source=source, mtu=mtu)
             neighbours[router] = _tunnel_mac(peer.subnet)
@@ -438,17 +442,17 @@ def _diff_tunnel_entries(actual: _TunnelEntries, wanted: _TunnelEntries) -> Iter
             f"neighbour delete {router} dev {TUNNEL}",
             f"the neighbour {router} in the tunnel is a node that was removed",
         )
-    for hardware in sorted(actual.ends.keys() - wanted.ends.keys()):
+    for mac_address in sorted(actual.ends.keys() - wanted.ends.keys()):
         yield Step(
             StepKind.BRIDGE,
-            f"fdb delete {hardware} dev {TUNNEL} dst {actual.ends[hardware]} self",
-            f"the tunnel leads to {actual.ends[hardware]}, a node that was removed",
+            f"fdb delete {mac_address} dev {TUNNEL} dst {actual.ends[mac_address]} self",
+            f"the tunnel leads to {actual.ends[mac_address]}, a node that was removed",
         )
-    for router, hardware in wanted.neighbours.items():
-        if actual.neighbours.get(router) != hardware:
+    for router, mac_address in wanted.neighbours.items():
+        if actual.neighbours.get(router) != mac_address:
             yield Step(
                 StepKind.IP,
-                f"neighbour replace {router} lladdr {hardware} dev {TUNNEL} nud permanent",
+                f"neighbour replace {router} lladdr {mac_address} dev {TUNNEL} nud permanent",
                 f"the neighbour {router} in the tunnel is missing",
             )
     for destination, route in wanted.routes.items():
@@ -461,11 +465,11 @@ def _diff_tunnel_entries(actual: _TunnelEntries, wanted: _TunnelEntries) -> Iter
                 if destination not in actual.routes
                 else f"the route to the containers of {destination} is wrong",
             )
-    for hardware, address in wanted.ends.items():
-        if actual.ends.get(hardware) != address:
+    for mac_address, address in wanted.ends.items():
+        if actual.ends.get(mac_address) != address:
             yield Step(
                 StepKind.BRIDGE,
-                f"fdb replace {hardware} dev {TUNNEL} dst {address} self permanent",
+                f"fdb replace {mac_address} dev {TUNNEL} dst {address} self permanent",
                 f"the tunnel does not lead to the node {address}",
             )
 

@@ -20,15 +20,19 @@ DELETE: Final = 0x102
 IPV4: Final = bytes((2, 0, 0, 0))
 """How the body of each message begins."""
 
-_ORIGINAL, _REPLY, _ID, _ZONE = 1, 2, 12, 18  # attributes of a connection
-_ADDRESSES, _PROTOCOL = 1, 2  # of each of its directions
-_SOURCE: Final = 1  # of its addresses
-_NUMBER, _TARGET_PORT = 1, 3  # of its protocol
-_UDP: Final = bytes((17,))
+_CTA_TUPLE_ORIG, _CTA_TUPLE_REPLY, _CTA_ID, _CTA_ZONE = 1, 2, 12, 18  # attributes of a connection
+_CTA_TUPLE_IP, _CTA_TUPLE_PROTO = 1, 2  # of each of its directions
+_CTA_IP_V4_SRC: Final = 1  # of its addresses
+_CTA_PROTO_NUM, _CTA_PROTO_DST_PORT = 1, 3  # of its protocol
+_UDP_PROTOCOL_NUMBER: Final = bytes((17,))
 # Other bytes may look like a header, with a real one in their "value": so values are not consumed.
 # Headers are, since a pattern that begins with plain bytes is searched several times as fast.
-_SOURCES: Final = re.compile(b"%b(?=(....))" % re.escape(ATTRIBUTE.pack(8, _SOURCE)), re.DOTALL)
-_PORTS: Final = re.compile(b"%b(?=(..))" % re.escape(ATTRIBUTE.pack(6, _TARGET_PORT)), re.DOTALL)
+_SOURCE_ADDRESS_PATTERN: Final = re.compile(
+    b"%b(?=(....))" % re.escape(ATTRIBUTE.pack(8, _CTA_IP_V4_SRC)), re.DOTALL
+)
+_DESTINATION_PORT_PATTERN: Final = re.compile(
+    b"%b(?=(..))" % re.escape(ATTRIBUTE.pack(6, _CTA_PROTO_DST_PORT)), re.DOTALL
+)
 
 
 class FlowFilter:
@@ -47,20 +51,26 @@ class FlowFilter:
         flows = (attributes(body[len(IPV4) :]) for body in bodies)
         # With its id, so that a newer connection between the same ports stays.
         return [
-            IPV4 + b"".join(flow.get(attribute, b"") for attribute in (_ORIGINAL, _ID, _ZONE))
+            IPV4
+            + b"".join(
+                flow.get(attribute, b"") for attribute in (_CTA_TUPLE_ORIG, _CTA_ID, _CTA_ZONE)
+            )
             for flow in flows
-            if _ORIGINAL in flow and self._selects(flow)  # without it a deletion is one of all
+            if _CTA_TUPLE_ORIG in flow and self._matches_flow(flow)  # else it would delete all
         ]
 
     def _may_match(self, data: bytes) -> bool:
-        pairs = (self._addresses, _SOURCES), (self._ports, _PORTS)
+        pairs = (self._addresses, _SOURCE_ADDRESS_PATTERN), (self._ports, _DESTINATION_PORT_PATTERN)
         return any(
             wanted and not wanted.isdisjoint(pattern.findall(data)) for wanted, pattern in pairs
         )
 
-    def _selects(self, flow: dict[int, bytes]) -> bool:
-        sources = {value(flow, direction, _ADDRESSES, _SOURCE) for direction in (_ORIGINAL, _REPLY)}
+    def _matches_flow(self, flow: dict[int, bytes]) -> bool:
+        sources = {
+            value(flow, direction, _CTA_TUPLE_IP, _CTA_IP_V4_SRC)
+            for direction in (_CTA_TUPLE_ORIG, _CTA_TUPLE_REPLY)
+        }
         return bool(sources & self._addresses) or (
-            value(flow, _ORIGINAL, _PROTOCOL, _NUMBER) == _UDP
-            and value(flow, _ORIGINAL, _PROTOCOL, _TARGET_PORT) in self._ports
+            value(flow, _CTA_TUPLE_ORIG, _CTA_TUPLE_PROTO, _CTA_PROTO_NUM) == _UDP_PROTOCOL_NUMBER
+            and value(flow, _CTA_TUPLE_ORIG, _CTA_TUPLE_PROTO, _CTA_PROTO_DST_PORT) in self._ports
         )

@@ -20,10 +20,12 @@ BRIDGE_JOIN_TIMEOUT_S: Final = (
 LINKS_MAX: Final = 4_096  # that are outside at a time; one more needs a check
 
 # linux/rtnetlink.h and linux/if_link.h
-_NEW_LINK, _DELETE_LINK = 16, 17
-_LINK: Final = struct.Struct("=B3xi8x")  # family, index
-_NAME, _MASTER, _EVENT = 3, 10, 44
-_FEATURES: Final = struct.pack("=I", 2)  # the event of a bridge that gains or loses a port
+_RTM_NEWLINK, _RTM_DELLINK = 16, 17
+_IFINFOMSG: Final = struct.Struct("=B3xi8x")  # family, index
+_IFLA_IFNAME, _IFLA_MASTER, _IFLA_EVENT = 3, 10, 44
+_IFLA_EVENT_FEATURES: Final = struct.pack(
+    "=I", 2
+)  # the event of a bridge that gains or loses a port
 _VETH_PREFIX: Final = b"veth"  # Docker's interface name prefix
 
 
@@ -32,7 +34,7 @@ class UnbridgedLinks:
 
     def __init__(self) -> None:
         """Know of none."""
-        self._since_s: dict[int, float] = {}  # by index, oldest first
+        self._unbridged_since_s: dict[int, float] = {}  # by index, oldest first
 
     def note(self, datagram: bytes, now_s: float) -> bool:
         """Process an rtnetlink datagram; return whether it needs no check."""
@@ -41,32 +43,36 @@ class UnbridgedLinks:
             for kind, _, body in messages(datagram)
             if not self._track_message(kind, body, now_s)
         ]
-        return not others and len(self._since_s) <= LINKS_MAX
+        return not others and len(self._unbridged_since_s) <= LINKS_MAX
 
     def _track_message(self, kind: int, body: bytes, now_s: float) -> bool:
-        if kind not in (_NEW_LINK, _DELETE_LINK) or len(body) < _LINK.size:
+        if kind not in (_RTM_NEWLINK, _RTM_DELLINK) or len(body) < _IFINFOMSG.size:
             return False
-        family, index = _LINK.unpack_from(body)
-        attrs = attributes(body[_LINK.size :])
-        if not value(attrs, _NAME).startswith(_VETH_PREFIX):
-            return value(attrs, _EVENT) == _FEATURES
+        family, index = _IFINFOMSG.unpack_from(body)
+        attrs = attributes(body[_IFINFOMSG.size :])
+        if not value(attrs, _IFLA_IFNAME).startswith(_VETH_PREFIX):
+            return value(attrs, _IFLA_EVENT) == _IFLA_EVENT_FEATURES
         if family:  # a bridge port message; the interface's own message follows
             return True
-        if kind == _DELETE_LINK or _MASTER in attrs:
-            self._since_s.pop(index, None)
+        if kind == _RTM_DELLINK or _IFLA_MASTER in attrs:
+            self._unbridged_since_s.pop(index, None)
         else:
-            self._since_s.setdefault(index, now_s)
+            self._unbridged_since_s.setdefault(index, now_s)
         return True
 
     @property
     def due_at_s(self) -> float | None:
         """When the oldest one has been outside for too long; None: there is none."""
-        return next((since_s + BRIDGE_JOIN_TIMEOUT_S for since_s in self._since_s.values()), None)
+        return next(
+            (since_s + BRIDGE_JOIN_TIMEOUT_S for since_s in self._unbridged_since_s.values()), None
+        )
 
     def take_overdue(self, now_s: float) -> bool:
         """Return whether any has been outside for too long, and forget those."""
-        count = len(self._since_s)
-        self._since_s = {
-            index: at for index, at in self._since_s.items() if at + BRIDGE_JOIN_TIMEOUT_S > now_s
+        count = len(self._unbridged_since_s)
+        self._unbridged_since_s = {
+            index: at
+            for index, at in self._unbridged_since_s.items()
+            if at + BRIDGE_JOIN_TIMEOUT_S > now_s
         }
-        return len(self._since_s) < count
+        return len(self._unbridged_since_s) < count

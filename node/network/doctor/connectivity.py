@@ -80,11 +80,11 @@ async def probe_connectivity(
     containers = {
         address: _sample_containers(peers[address], config, known) for address in responding
     }
-    answers = await probe_path_mtus(
+    container_mtus = await probe_path_mtus(
         [container for sample in containers.values() for container in sample], 28
     )
     local_addresses = [address for address in known if layout(config).is_own(address)]
-    inside: ContainerProbeResult = await asyncio.to_thread(
+    container_result: ContainerProbeResult = await asyncio.to_thread(
         probe_as_container, layout(config), responding, tunnel_mtu, local_addresses
     )
     ruleset = await asyncio.to_thread(run_tool, "nft", "-s", "-t", "list", "ruleset")
@@ -99,12 +99,12 @@ async def probe_connectivity(
         without_containers=tuple(
             peers[address]
             for address, sample in containers.items()
-            if sample and not any(answers[container] for container in sample)
+            if sample and not any(container_mtus[container] for container in sample)
         ),
         not_from_containers=tuple(
-            peers[address] for address in responding if not inside.sizes[address]
+            peers[address] for address in responding if not container_result.sizes[address]
         ),
-        names=inside.names,
+        names=container_result.names,
         tools=await asyncio.to_thread(active_tools),
         closed_input=default_drop_chains(ruleset, "input"),
         closed_forward=default_drop_chains(ruleset, "forward"),
@@ -121,13 +121,13 @@ def _sample_containers(
 
 def connectivity_problems(config: NetworkConfig, found: Connectivity) -> Iterator[tuple[str, str]]:
     """Yield (problem, suggested fix) for each failed test."""
-    opened = open_ports_command((f"{TUNNEL_PORT}/udp",), found.tools)
+    open_command = open_ports_command((f"{TUNNEL_PORT}/udp",), found.tools)
     for peer in found.unreachable:
         yield (
             f"{peer.address} does not answer through the tunnel",
             (
                 f"open UDP port {TUNNEL_PORT} between all nodes; if that node is down, ignore "
-                f"this: {opened}"
+                f"this: {open_command}"
             ),
         )
     for peer, size in found.path_mtus.items():

@@ -63,7 +63,7 @@ def probe_as_container(
     Raises:
         DrayError: The namespace cannot be set up.
     """
-    address = _free_address(layout, taken)
+    address = _find_free_address(layout, taken)
     request = {
         "address": f"{address}/{ipaddress.ip_network(layout.subnet).prefixlen}",
         "resolver": layout.gateway,
@@ -72,20 +72,20 @@ def probe_as_container(
     }
     argv = ["unshare", "--net", sys.executable, "-m", "dray.node.network.doctor.container_probe"]
     with (
-        subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as inside,
-        _attach_to_bridge(inside, address, packet_bytes),
+        subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process,
+        _attach_to_bridge(process, address, packet_bytes),
     ):
         try:
-            output, _ = inside.communicate(json.dumps(request), timeout=PROBE_TIMEOUT_S)
+            output, _ = process.communicate(json.dumps(request), timeout=PROBE_TIMEOUT_S)
             result = json.loads(output)
         except (subprocess.TimeoutExpired, ValueError) as error:
             raise CommandFailed("could not test what a container can reach") from error
         finally:
-            inside.kill()
+            process.kill()
     return ContainerProbeResult(result["names"], result["sizes"])
 
 
-def _free_address(layout: Layout, taken: Collection[str]) -> str:
+def _find_free_address(layout: Layout, taken: Collection[str]) -> str:
     network = ipaddress.ip_network(layout.subnet)
     for back in range(2, network.num_addresses - 2):  # the last ones are given out last
         if (address := str(network[-back])) not in taken:
@@ -94,16 +94,16 @@ def _free_address(layout: Layout, taken: Collection[str]) -> str:
 
 
 @contextlib.contextmanager
-def _attach_to_bridge(inside: subprocess.Popen[str], address: str, mtu: int) -> Iterator[None]:
+def _attach_to_bridge(process: subprocess.Popen[str], address: str, mtu: int) -> Iterator[None]:
     """Give a process's namespace an interface on the bridge, known to the filter."""
-    hardware = derive_mac_address(address)
-    source = f"element ip {TABLE} sources {{ {address} . {hardware} }}"
-    assert inside.stdout is not None
-    inside.stdout.readline()  # it is in its own namespace now
+    mac_address = derive_mac_address(address)
+    source = f"element ip {TABLE} sources {{ {address} . {mac_address} }}"
+    assert process.stdout is not None
+    process.stdout.readline()  # it is in its own namespace now
     try:
         run_tool(
             *("ip", "link", "add", INTERFACE, "mtu", str(mtu), "type", "veth", "peer", "name"),
-            *("eth0", "address", hardware, "mtu", str(mtu), "netns", str(inside.pid)),
+            *("eth0", "address", mac_address, "mtu", str(mtu), "netns", str(process.pid)),
         )
         run_tool("ip", "link", "set", INTERFACE, "master", BRIDGE, "up")
         run_tool("nft", f"add {source}")
@@ -117,14 +117,14 @@ def _attach_to_bridge(inside: subprocess.Popen[str], address: str, mtu: int) -> 
 async def _test_dns(resolver: str) -> str:
     """Return the result of a DNS query; see `ContainerProbeResult`."""
     loop = asyncio.get_running_loop()
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
-        asking.setblocking(False)
-        asking.connect((resolver, _DNS_PORT))
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        sock.setblocking(False)
+        sock.connect((resolver, _DNS_PORT))
         for _ in range(DNS_ATTEMPTS):
             try:
                 async with asyncio.timeout(DNS_TIMEOUT_S):
-                    await loop.sock_sendall(asking, _DNS_QUERY)
-                    await loop.sock_recv(asking, 512)
+                    await loop.sock_sendall(sock, _DNS_QUERY)
+                    await loop.sock_recv(sock, 512)
             except TimeoutError:
                 continue
             except ConnectionRefusedError:

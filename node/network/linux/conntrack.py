@@ -26,8 +26,8 @@ DELETE_BATCH_SIZE: Final = (
 # linux/netlink.h
 _NETLINK_NETFILTER: Final = 12
 _NLM_F_DUMP: Final = 0x300  # the flags of a dump
-_ERROR, _DONE = 2, 3
-_PART_BYTES_MAX: Final = 65_536  # the kernel sends at most half of that
+_NLMSG_ERROR, _NLMSG_DONE = 2, 3
+_RECEIVE_BYTES_MAX: Final = 65_536  # the kernel sends at most half of that
 
 
 def delete_flows(wanted: FlowFilter) -> int:
@@ -37,11 +37,17 @@ def delete_flows(wanted: FlowFilter) -> int:
         Unavailable: Not all were deleted.
     """
     try:
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as kernel:
-            kernel.settimeout(NETLINK_TIMEOUT_S)
-            deletions = [body for part in _dump(kernel) for body in wanted.deletions(part)]
+        with socket.socket(
+            socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER
+        ) as netlink_socket:
+            netlink_socket.settimeout(NETLINK_TIMEOUT_S)
+            deletions = [
+                body
+                for part in _dump_conntrack_table(netlink_socket)
+                for body in wanted.deletions(part)
+            ]
             for at in range(0, len(deletions), DELETE_BATCH_SIZE):
-                _delete(kernel, deletions[at : at + DELETE_BATCH_SIZE])
+                _send_deletions(netlink_socket, deletions[at : at + DELETE_BATCH_SIZE])
     except OSError as error:
         raise Unavailable(
             f"the kernel's connection tracking: {error.strerror or error}",
@@ -50,28 +56,28 @@ def delete_flows(wanted: FlowFilter) -> int:
     return len(deletions)
 
 
-def _dump(kernel: socket.socket) -> Iterator[bytes]:
-    kernel.send(request(DUMP, _NLM_F_DUMP, 0, IPV4))
+def _dump_conntrack_table(netlink_socket: socket.socket) -> Iterator[bytes]:
+    netlink_socket.send(request(DUMP, _NLM_F_DUMP, 0, IPV4))
     while True:
-        part = kernel.recv(_PART_BYTES_MAX)
+        part = netlink_socket.recv(_RECEIVE_BYTES_MAX)
         yield part
         for kind, _, body in messages(part):
-            if kind in (_DONE, _ERROR):
+            if kind in (_NLMSG_DONE, _NLMSG_ERROR):
                 _raise_for_errno(body)
                 return
 
 
-def _delete(kernel: socket.socket, bodies: Sequence[bytes]) -> None:
+def _send_deletions(netlink_socket: socket.socket, bodies: Sequence[bytes]) -> None:
     """Send deletions. The kernel answers those that fail, and the last one."""
     last = len(bodies)
-    kernel.send(
+    netlink_socket.send(
         b"".join(
             request(DELETE, ACK if number == last else 0, number, body)
             for number, body in enumerate(bodies, 1)
         )
     )
     while True:
-        for _, number, body in messages(kernel.recv(_PART_BYTES_MAX)):
+        for _, number, body in messages(netlink_socket.recv(_RECEIVE_BYTES_MAX)):
             _raise_for_errno(body)
             if number == last:
                 return

@@ -15,8 +15,8 @@ from dray.errors import Unavailable
 
 __all__ = ["count_inbound_connections", "is_listening", "listening_ports", "open_connections"]
 
-_ESTABLISHED: Final = "01"  # include/net/tcp_states.h
-_LISTENING: Final = "0A"
+_TCP_ESTABLISHED: Final = "01"  # include/net/tcp_states.h
+_TCP_LISTEN: Final = "0A"
 
 
 def open_connections(pid: int) -> int:
@@ -53,7 +53,7 @@ def listening_ports(pid: int) -> tuple[int, ...]:
         Unavailable: The process has ended.
     """
     lines = (line.split() for table in _tables(pid) for line in table.splitlines()[1:])
-    sockets = [line[1].split(":") for line in lines if line and line[3] == _LISTENING]
+    sockets = [line[1].split(":") for line in lines if line and line[3] == _TCP_LISTEN]
     return tuple(sorted({int(port, 16) for host, port in sockets if not _is_loopback(host)}))
 
 
@@ -78,9 +78,12 @@ def count_inbound_connections(tables: Iterable[str]) -> int:
     """
     lines = [line.split() for table in tables for line in table.splitlines()[1:]]
     sockets = [(*line[1].split(":"), line[2].partition(":")[0], line[3]) for line in lines if line]
-    served = {port for _, port, _, state in sockets if state == _LISTENING}
+    served = {port for _, port, _, state in sockets if state == _TCP_LISTEN}
     return sum(
-        port in served and state == _ESTABLISHED and remote != local and not _is_loopback(remote)
+        port in served
+        and state == _TCP_ESTABLISHED
+        and remote != local
+        and not _is_loopback(remote)
         for local, port, remote, state in sockets
     )
 

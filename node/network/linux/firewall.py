@@ -26,11 +26,11 @@ from dray.node.network.linux.nft import Nft
 __all__ = ["Firewall"]
 
 # States of TCP connections as nft names them; two of the kernel's settings have other names.
-_STATES: Final = (
+_TCP_STATES: Final = (
     "syn_sent", "syn_recv", "established", "fin_wait", "close_wait", "last_ack", "time_wait",
     "close", "retrans", "unack",
 )  # fmt: skip
-_SETTINGS: Final = {"retrans": "max_retrans", "unack": "unacknowledged"}
+_SYSCTL_NAMES_BY_STATE: Final = {"retrans": "max_retrans", "unack": "unacknowledged"}
 
 
 class Firewall:
@@ -39,7 +39,7 @@ class Firewall:
     def __init__(self) -> None:
         """Write nothing yet."""
         self._nft = Nft()
-        self._chains: dict[str, str] = {}
+        self._last_written_chains: dict[str, str] = {}
 
     def is_own(self, port: int) -> bool:
         """Return whether it was this object that changed nftables; see `Nft.is_own`."""
@@ -88,10 +88,10 @@ class Firewall:
 
     def is_whole(self) -> bool:
         """Return whether the chains are those that were written last."""
-        if not self._chains:
+        if not self._last_written_chains:
             return False
         chains = self._list_chains()
-        return all(chains.get(name) == rules for name, rules in self._chains.items())
+        return all(chains.get(name) == rules for name, rules in self._last_written_chains.items())
 
     def rebuild(self, tables: TableState) -> None:
         """Replace the whole table, in one transaction.
@@ -103,12 +103,13 @@ class Firewall:
         tables.written()
         with contextlib.suppress(CommandFailed):  # not all kernels have such timeouts
             self._nft.carry_out(
-                "\n".join(conntrack_timeout_commands(tables.layout, _timeouts_s())) + "\n"
+                "\n".join(conntrack_timeout_commands(tables.layout, _read_conntrack_timeouts_s()))
+                + "\n"
             )
         if rest := tables.change_text():
             self._nft.carry_out(rest)
             tables.written()
-        self._chains = {
+        self._last_written_chains = {
             name: rules for name, rules in self._list_chains().items() if name in BASE_CHAINS
         }
 
@@ -157,11 +158,11 @@ class Firewall:
         return table_chains(listing, f"ip {TABLE}")
 
 
-def _timeouts_s() -> dict[str, int]:
+def _read_conntrack_timeouts_s() -> dict[str, int]:
     """Return the machine's timeouts of TCP connections, seconds by state."""
     directory = Path("/proc/sys/net/netfilter")
     files = {
-        state: directory / f"nf_conntrack_tcp_timeout_{_SETTINGS.get(state, state)}"
-        for state in _STATES
+        state: directory / f"nf_conntrack_tcp_timeout_{_SYSCTL_NAMES_BY_STATE.get(state, state)}"
+        for state in _TCP_STATES
     }
     return {state: int(file.read_text()) for state, file in files.items()}

@@ -22,7 +22,7 @@ def trust_tunnel() -> None:
     Raises:
         DrayError: firewalld refuses, or does not answer.
     """
-    if _has_tunnel() is False:
+    if _is_tunnel_in_zone() is False:
         run_tool("firewall-cmd", "--zone=trusted", f"--change-interface={TUNNEL}")
 
 
@@ -32,11 +32,11 @@ def forget_tunnel() -> None:
     Raises:
         DrayError: firewalld refuses, or does not answer.
     """
-    if _has_tunnel():
+    if _is_tunnel_in_zone():
         run_tool("firewall-cmd", "--zone=trusted", f"--remove-interface={TUNNEL}")
 
 
-def _has_tunnel() -> bool | None:
+def _is_tunnel_in_zone() -> bool | None:
     """Return whether the tunnel is in a zone; None: firewalld does not run."""
     if shutil.which("firewall-cmd", path=TOOL_PATH) is None:
         return None

@@ -24,11 +24,11 @@ __all__ = ["Hairpins"]
 
 # linux/rtnetlink.h, if_link.h
 _RTM_SETLINK: Final = 19
-_NESTED: Final = 1 << 15
+_NLA_F_NESTED: Final = 1 << 15
 _IFLA_PROTINFO: Final = 12
 _IFLA_BRPORT_MODE: Final = 4
-_LINK: Final = struct.Struct("=BxHiII")  # family, type, index, flags, changed flags
-_ATTRIBUTE: Final = struct.Struct("=HH")  # length, type
+_IFINFOMSG: Final = struct.Struct("=BxHiII")  # family, type, index, flags, changed flags
+_ATTRIBUTE_HEADER: Final = struct.Struct("=HH")  # length, type
 
 
 class Hairpins:
@@ -36,7 +36,7 @@ class Hairpins:
 
     def __init__(self) -> None:
         """Know of no port."""
-        self._done: frozenset[str] = frozenset()
+        self._configured_ports: frozenset[str] = frozenset()
 
     def allow(self) -> None:
         """Set hairpin mode on every port that has joined the bridge since the last call.
@@ -44,18 +44,24 @@ class Hairpins:
         What fails is tried again with the next call; the check of the machine reports it.
         """
         ports = bridge_ports()
-        new = ports - self._done
-        self._done = (ports & self._done) | _set_hairpin(new) if new else ports
+        new = ports - self._configured_ports
+        self._configured_ports = (
+            (ports & self._configured_ports) | _enable_hairpin_mode(new) if new else ports
+        )
 
 
-def _set_hairpin(ports: frozenset[str]) -> frozenset[str]:
+def _enable_hairpin_mode(ports: frozenset[str]) -> frozenset[str]:
     """Return the ports that are in hairpin mode now, or have gone."""
     done = set()
-    with rtnetlink_socket() as opened:
+    with rtnetlink_socket() as netlink_socket:
         for port in ports:
             index = interface_index(port)
             try:
-                error = change(opened, _RTM_SETLINK, _hairpin_body(index)) if index else 0
+                error = (
+                    change(netlink_socket, _RTM_SETLINK, _encode_hairpin_request(index))
+                    if index
+                    else 0
+                )
             except OSError:
                 break
             if not error or error in INTERFACE_GONE_ERRNOS:
@@ -63,7 +69,9 @@ def _set_hairpin(ports: frozenset[str]) -> frozenset[str]:
     return frozenset(done)
 
 
-def _hairpin_body(index: int) -> bytes:
-    mode = _ATTRIBUTE.pack(_ATTRIBUTE.size + 1, _IFLA_BRPORT_MODE) + b"\1\0\0\0"
-    nested = _ATTRIBUTE.pack(_ATTRIBUTE.size + len(mode), _IFLA_PROTINFO | _NESTED)
-    return _LINK.pack(socket.AF_BRIDGE, 0, index, 0, 0) + nested + mode
+def _encode_hairpin_request(index: int) -> bytes:
+    mode = _ATTRIBUTE_HEADER.pack(_ATTRIBUTE_HEADER.size + 1, _IFLA_BRPORT_MODE) + b"\1\0\0\0"
+    nested = _ATTRIBUTE_HEADER.pack(
+        _ATTRIBUTE_HEADER.size + len(mode), _IFLA_PROTINFO | _NLA_F_NESTED
+    )
+    return _IFINFOMSG.pack(socket.AF_BRIDGE, 0, index, 0, 0) + nested + mode

@@ -30,7 +30,7 @@ from dray.node.network.core.table.ruleset import TUNNEL
 __all__ = ["IPTABLES", "apply_steps", "are_still_unbridged", "docker_chains", "observe", "routes"]
 
 _SYSCTL_DIRECTORY: Final = Path("/proc/sys")
-_BRIDGE_FILTER: Final = "net.bridge.bridge-nf-call-iptables"
+_BRIDGE_NETFILTER_SYSCTL: Final = "net.bridge.bridge-nf-call-iptables"
 _DOCKER_USER_CHAIN: Final = "DOCKER-USER"
 _STEP_ORDER: Final = (
     StepKind.MODULE, StepKind.IP, StepKind.BRIDGE, StepKind.SYSCTL,
@@ -47,18 +47,18 @@ def observe() -> ObservedNetwork:
     """
     rules = parse_rules(run_tool(*IPTABLES, "-S"))
     # Docker leaves the chain behind when it changes to nftables, and then packets do not pass it.
-    has_users_chain = f"-A FORWARD -j {_DOCKER_USER_CHAIN}" in rules.get("FORWARD", ())
-    chain = _DOCKER_USER_CHAIN if has_users_chain else "FORWARD"
+    uses_docker_user_chain = f"-A FORWARD -j {_DOCKER_USER_CHAIN}" in rules.get("FORWARD", ())
+    chain = _DOCKER_USER_CHAIN if uses_docker_user_chain else "FORWARD"
     links = parse_links(run_tool("ip", "-j", "-d", "address", "show"))
-    neighbours, ends = _tunnel_entries() if TUNNEL in links else ({}, {})
+    neighbours, ends = _read_tunnel_entries() if TUNNEL in links else ({}, {})
     return ObservedNetwork(
         links=links,
         routes=routes(),
-        sysctls=dict(_read_sysctls((*SYSCTLS, _BRIDGE_FILTER))),
+        sysctls=dict(_read_sysctls((*SYSCTLS, _BRIDGE_NETFILTER_SYSCTL))),
         forward_chain=chain,
         forward_rules=rules.get(chain, ()),
         input_rules=rules.get("INPUT", ()),
-        raw_rules=_raw_rules(),
+        raw_rules=_read_raw_prerouting_rules(),
         neighbours=neighbours,
         ends=ends,
     )
@@ -83,16 +83,16 @@ def apply_steps(steps: Sequence[Step], forward_chain: str) -> None:
     Raises:
         DrayError: A step failed; all others were tried.
     """
-    problems: list[DrayError] = []
+    errors: list[DrayError] = []
     for kind in _STEP_ORDER:
         commands = [step.command for step in steps if step.kind is kind]
         try:
             if commands:
                 _apply_commands(kind, commands, forward_chain)
         except DrayError as error:
-            problems.append(error)
-    if problems:
-        raise problems[0]
+            errors.append(error)
+    if errors:
+        raise errors[0]
 
 
 def are_still_unbridged(links: Iterable[Link]) -> bool:
@@ -134,7 +134,7 @@ def _apply_commands(kind: StepKind, commands: list[str], chain: str) -> None:
             run_tool("nft", command)
 
 
-def _tunnel_entries() -> tuple[dict[str, str], dict[str, str]]:
+def _read_tunnel_entries() -> tuple[dict[str, str], dict[str, str]]:
     """Return the tunnel's neighbours and its forwarding table; none if it is removed meanwhile."""
     with contextlib.suppress(CommandFailed):
         output = run_tool("ip", "-j", "-4", "neighbour", "show", "nud", "permanent", "dev", TUNNEL)
@@ -161,7 +161,7 @@ def _set_sysctl(name: str, value: str) -> None:
         raise CommandFailed(f"kernel setting {name}: {error.strerror}") from error
 
 
-def _raw_rules() -> tuple[str, ...] | None:
+def _read_raw_prerouting_rules() -> tuple[str, ...] | None:
     """Return iptables' rules for arriving packets; None: the kernel has no table `raw`."""
     try:
         output = run_tool(*IPTABLES, "-t", "raw", "-S", "PREROUTING")

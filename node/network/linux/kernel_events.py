@@ -26,14 +26,14 @@ _RTNLGRP_LINK: Final = 1
 _RTNLGRP_IPV4_IFADDR: Final = 5
 _RTNLGRP_IPV4_ROUTE: Final = 7
 _NFNLGRP_NFTABLES: Final = 7
-_GROUPS: Final = (
+_MULTICAST_GROUPS: Final = (
     (socket.NETLINK_ROUTE, _RTNLGRP_LINK),
     (socket.NETLINK_ROUTE, _RTNLGRP_IPV4_IFADDR),
     (socket.NETLINK_ROUTE, _RTNLGRP_IPV4_ROUTE),
     (NETLINK_NETFILTER, _NFNLGRP_NFTABLES),
 )
 _MESSAGE_BYTES_MAX: Final = 65_536
-_READS_MAX: Final = 64  # messages in one turn of the event loop
+_MESSAGES_PER_READ_MAX: Final = 64  # messages in one turn of the event loop
 
 
 class NetworkWatcher:
@@ -45,22 +45,22 @@ class NetworkWatcher:
         Args:
             is_own: Whether a change of nftables is the daemon's, by the netlink port of its author.
         """
-        self._is_own = is_own
+        self._is_own_netlink_port = is_own
         self._sockets: list[socket.socket] = []
-        self._changed = asyncio.Event()
-        self._unbridged = UnbridgedLinks()
-        self._timer: asyncio.TimerHandle | None = None
+        self._change_event = asyncio.Event()
+        self._veth_tracker = UnbridgedLinks()
+        self._bridge_join_timer: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Self:
         """Start watching."""
         loop = asyncio.get_running_loop()
-        for protocol, group in _GROUPS:
-            opened = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
-            opened.setblocking(False)
-            opened.bind((0, 0))
-            opened.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, group)
-            loop.add_reader(opened, self._drain, opened)
-            self._sockets.append(opened)
+        for protocol, group in _MULTICAST_GROUPS:
+            netlink_socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
+            netlink_socket.setblocking(False)
+            netlink_socket.bind((0, 0))
+            netlink_socket.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, group)
+            loop.add_reader(netlink_socket, self._drain, netlink_socket)
+            self._sockets.append(netlink_socket)
         return self
 
     def __exit__(
@@ -71,52 +71,59 @@ class NetworkWatcher:
     ) -> None:
         """Stop watching."""
         loop = asyncio.get_running_loop()
-        for opened in self._sockets:
-            loop.remove_reader(opened)
-            opened.close()
+        for netlink_socket in self._sockets:
+            loop.remove_reader(netlink_socket)
+            netlink_socket.close()
         self._sockets.clear()
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        if self._bridge_join_timer is not None:
+            self._bridge_join_timer.cancel()
+            self._bridge_join_timer = None
 
     @property
     def has_changes(self) -> bool:
         """Whether something has changed since the last `wait`."""
-        return self._changed.is_set()
+        return self._change_event.is_set()
 
     async def wait(self, at_most_s: float) -> None:
         """Return once something has changed since the last call, or after so many seconds."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(at_most_s):
-                await self._changed.wait()
-        self._changed.clear()
+                await self._change_event.wait()
+        self._change_event.clear()
 
-    def _drain(self, opened: socket.socket) -> None:
+    def _drain(self, netlink_socket: socket.socket) -> None:
         try:
-            for _ in range(_READS_MAX):
-                if not self._is_routine(opened, opened.recv(_MESSAGE_BYTES_MAX)):
-                    self._changed.set()
+            for _ in range(_MESSAGES_PER_READ_MAX):
+                if not self._is_routine_event(
+                    netlink_socket, netlink_socket.recv(_MESSAGE_BYTES_MAX)
+                ):
+                    self._change_event.set()
         except BlockingIOError:
             pass
         except OSError:  # ENOBUFS: messages were lost, perhaps of a change
-            self._changed.set()
-        self._arm_timer()
+            self._change_event.set()
+        self._arm_bridge_join_timer()
 
-    def _arm_timer(self) -> None:
-        if self._timer is None and (due_at_s := self._unbridged.due_at_s) is not None:
-            self._timer = asyncio.get_running_loop().call_at(due_at_s, self._check_unbridged)
+    def _arm_bridge_join_timer(self) -> None:
+        if (
+            self._bridge_join_timer is None
+            and (due_at_s := self._veth_tracker.due_at_s) is not None
+        ):
+            self._bridge_join_timer = asyncio.get_running_loop().call_at(
+                due_at_s, self._check_unbridged
+            )
 
     def _check_unbridged(self) -> None:
-        self._timer = None
-        if self._unbridged.take_overdue(asyncio.get_running_loop().time()):
-            self._changed.set()
-        self._arm_timer()
+        self._bridge_join_timer = None
+        if self._veth_tracker.take_overdue(asyncio.get_running_loop().time()):
+            self._change_event.set()
+        self._arm_bridge_join_timer()
 
-    def _is_routine(self, opened: socket.socket, message: bytes) -> bool:
+    def _is_routine_event(self, netlink_socket: socket.socket, message: bytes) -> bool:
         """Return whether the changes of a message need no check."""
-        if opened.proto != NETLINK_NETFILTER:
-            return self._unbridged.note(message, asyncio.get_running_loop().time())
+        if netlink_socket.proto != NETLINK_NETFILTER:
+            return self._veth_tracker.note(message, asyncio.get_running_loop().time())
         if len(message) < HEADER.size:
             return False
         *_, port = HEADER.unpack_from(message)
-        return self._is_own(port)
+        return self._is_own_netlink_port(port)

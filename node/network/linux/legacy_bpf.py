@@ -23,15 +23,19 @@ from dray.node.network.linux.rtnetlink import (
 __all__ = ["detach_former_bpf"]
 
 _RTM_DELTFILTER: Final = 45
-_FILTER: Final = struct.Struct("=BxxxiIII")  # family, interface, handle, parent, priority
-_INGRESS: Final = 0xFFFF_FFF2  # the qdisc `clsact`, on the way in
-_PRIORITY: Final = 0xD7A9 << 16  # only dray's filter has it; those of others stay
+_TCMSG: Final = struct.Struct("=BxxxiIII")  # family, interface, handle, parent, priority
+_TC_INGRESS_PARENT: Final = 0xFFFF_FFF2  # the qdisc `clsact`, on the way in
+_LEGACY_FILTER_PRIORITY: Final = 0xD7A9 << 16  # only dray's filter has it; those of others stay
 
 
 def detach_former_bpf() -> None:
     """Detach them from the tunnel and the containers' interfaces; most machines have none."""
-    with contextlib.suppress(OSError), rtnetlink_socket() as opened:
+    with contextlib.suppress(OSError), rtnetlink_socket() as netlink_socket:
         for name in (TUNNEL, *bridge_ports()):
             if index := interface_index(name):
                 # An interface without one answers with an error, which does not matter.
-                change(opened, _RTM_DELTFILTER, _FILTER.pack(0, index, 0, _INGRESS, _PRIORITY))
+                change(
+                    netlink_socket,
+                    _RTM_DELTFILTER,
+                    _TCMSG.pack(0, index, 0, _TC_INGRESS_PARENT, _LEGACY_FILTER_PRIORITY),
+                )

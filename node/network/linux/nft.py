@@ -32,8 +32,8 @@ __all__ = ["NETLINK_NETFILTER", "Nft"]
 
 NETLINK_NETFILTER: Final = nft_child.NETLINK_NETFILTER
 _LIBRARY: Final = "libnftables.so.1"
-_STATELESS: Final = 1 << 2  # NFT_CTX_OUTPUT_*: no counters and the like
-_TERSE: Final = 1 << 11  # no elements
+_OUTPUT_STATELESS_FLAG: Final = 1 << 2  # NFT_CTX_OUTPUT_*: no counters and the like
+_OUTPUT_TERSE_FLAG: Final = 1 << 11  # no elements
 _EXIT_TIMEOUT_S: Final = 1.0  # for the process to end when its socket is closed, unless it is busy
 
 
@@ -45,8 +45,8 @@ class Nft:
 
     def __init__(self) -> None:
         """Start nothing yet."""
-        self._child: _Helper | None = None
-        self._at_exit: weakref.finalize[[], Nft] | None = None
+        self._child: _HelperProcess | None = None
+        self._finalizer: weakref.finalize[[], Nft] | None = None
         self._ports: frozenset[int] = frozenset()
         self._lock = threading.Lock()
 
@@ -72,7 +72,7 @@ class Nft:
                 change may have been made or not.
             DeadlineExceeded: The time limit was reached, and the process was ended.
         """
-        self._run(text, 0)
+        self._run_in_helper(text, 0)
 
     def listed(self, command: str, *, with_elements: bool = True) -> str:
         """Return the output of a `list` command.
@@ -82,13 +82,15 @@ class Nft:
             CommandFailed: nftables refused (there is no such object), or its process ended.
             DeadlineExceeded: The time limit was reached, and the process was ended.
         """
-        return self._run(command, 0 if with_elements else _STATELESS | _TERSE)
+        return self._run_in_helper(
+            command, 0 if with_elements else _OUTPUT_STATELESS_FLAG | _OUTPUT_TERSE_FLAG
+        )
 
     def close(self) -> None:
         """End the process; a call in progress fails, and a later one starts a new process."""
         self._stop_helper()
 
-    def _run(self, text: str, flags: int) -> str:
+    def _run_in_helper(self, text: str, flags: int) -> str:
         with self._lock:
             if self._child is not None and self._child.process.poll() is not None:
                 self._stop_helper()  # it ended between two calls
@@ -100,14 +102,14 @@ class Nft:
             except (EOFError, OSError) as error:
                 raise CommandFailed(f"nft: its process ended{self._stop_helper()}") from error
         if failed:
-            words = " ".join(errors.decode(errors="replace").split())
-            raise CommandFailed(f"nft: {words[:OUTPUT_CHARACTERS_MAX] or 'failed'}")
+            error_text = " ".join(errors.decode(errors="replace").split())
+            raise CommandFailed(f"nft: {error_text[:OUTPUT_CHARACTERS_MAX] or 'failed'}")
         return output.decode(errors="replace")
 
-    def _ensure_started(self) -> _Helper:
+    def _ensure_started(self) -> _HelperProcess:
         if self._child is None:
-            self._child = _Helper()
-            self._at_exit = weakref.finalize(self, self._child.end)
+            self._child = _HelperProcess()
+            self._finalizer = weakref.finalize(self, self._child.end)
             self._ports = frozenset(self._child.hello())
         return self._child
 
@@ -116,12 +118,12 @@ class Nft:
         child, self._child = self._child, None
         if child is None:
             return ""
-        if self._at_exit is not None:
-            self._at_exit.detach()
+        if self._finalizer is not None:
+            self._finalizer.detach()
         return child.end()
 
 
-class _Helper:
+class _HelperProcess:
     """The helper process and our end of its socket."""
 
     def __init__(self) -> None:
@@ -136,9 +138,9 @@ class _Helper:
 
     def hello(self) -> list[int]:
         """Wait until it is ready; return its netlink ports."""
-        end_s = time.monotonic() + TOOL_TIMEOUT_S
+        deadline_s = time.monotonic() + TOOL_TIMEOUT_S
         try:
-            (count,) = self._read_struct(nft_child.HELLO, end_s)
+            (count,) = self._read_struct(nft_child.HELLO, deadline_s)
         except EOFError:
             if self.process.wait() != nft_child.NO_LIBRARY:
                 raise
@@ -146,7 +148,7 @@ class _Helper:
                 f"the library {_LIBRARY} is not installed",
                 hint=f"install the package {PACKAGES['nft']}",
             ) from None
-        return [self._read_struct(nft_child.PORT, end_s)[0] for _ in range(count)]
+        return [self._read_struct(nft_child.PORT, deadline_s)[0] for _ in range(count)]
 
     def ask(self, text: bytes, flags: int) -> tuple[bool, bytes, bytes]:
         """Return whether the command failed, its output, and its error messages.
@@ -156,11 +158,15 @@ class _Helper:
             EOFError: The process has ended.
             OSError: The process has ended.
         """
-        end_s = time.monotonic() + TOOL_TIMEOUT_S
+        deadline_s = time.monotonic() + TOOL_TIMEOUT_S
         self._socket.settimeout(TOOL_TIMEOUT_S)
         self._socket.sendall(nft_child.REQUEST.pack(flags, len(text)) + text)
-        failed, output_bytes, errors_bytes = self._read_struct(nft_child.REPLY, end_s)
-        return bool(failed), self._bytes(output_bytes, end_s), self._bytes(errors_bytes, end_s)
+        failed, output_bytes, errors_bytes = self._read_struct(nft_child.REPLY, deadline_s)
+        return (
+            bool(failed),
+            self._bytes(output_bytes, deadline_s),
+            self._bytes(errors_bytes, deadline_s),
+        )
 
     def end(self) -> str:
         """End the process, if it runs; return how it ended, for an error message."""
@@ -173,16 +179,16 @@ class _Helper:
         self._socket.close()
         return f" by {signal.Signals(-status).name}" if status < 0 else f" with status {status}"
 
-    def _read_struct(self, shape: struct.Struct, end_s: float) -> tuple[int, ...]:
-        return shape.unpack(self._bytes(shape.size, end_s))
+    def _read_struct(self, layout: struct.Struct, deadline_s: float) -> tuple[int, ...]:
+        return layout.unpack(self._bytes(layout.size, deadline_s))
 
-    def _bytes(self, size_bytes: int, end_s: float) -> bytes:
+    def _bytes(self, size_bytes: int, deadline_s: float) -> bytes:
         data = bytearray(size_bytes)
-        view, have = memoryview(data), 0
-        while have < size_bytes:
-            self._socket.settimeout(max(0.001, end_s - time.monotonic()))
-            count = self._socket.recv_into(view[have:])
+        view, received = memoryview(data), 0
+        while received < size_bytes:
+            self._socket.settimeout(max(0.001, deadline_s - time.monotonic()))
+            count = self._socket.recv_into(view[received:])
             if not count:
                 raise EOFError
-            have += count
+            received += count
         return bytes(data)

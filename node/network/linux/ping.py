@@ -17,9 +17,9 @@ __all__ = ["SIZE_MIN", "icmp_socket", "packet_sizes", "probe_path_mtus"]
 
 ECHO_TRIES: Final = 3
 ECHO_WAIT_S: Final = 0.7  # after each try; a round trip around the world takes half of it
-_REPLIES_MAX: Final = 256  # read in one turn of the event loop
+_REPLIES_PER_READ_MAX: Final = 256  # read in one turn of the event loop
 SIZE_MIN: Final = 500  # bytes, of those that are tried; all IPv4 networks pass 576
-_COARSE_ABOVE: Final = 1_500  # bytes; below, usual packet sizes lie close to each other
+_COARSE_STEPS_ABOVE_BYTES: Final = 1_500  # bytes; below, usual packet sizes lie close to each other
 # linux/in.h: do not fragment, and ignore the path MTU that the kernel knows.
 _IP_MTU_DISCOVER: Final = 10
 _IP_PMTUDISC_PROBE: Final = 3
@@ -31,7 +31,7 @@ def packet_sizes(largest: int) -> tuple[int, ...]:
     size = largest
     while size >= SIZE_MIN:
         sizes.append(size)
-        size -= 250 if size > _COARSE_ABOVE else 10
+        size -= 250 if size > _COARSE_STEPS_ABOVE_BYTES else 10
     return tuple(sizes)
 
 
@@ -51,19 +51,19 @@ async def probe_path_mtus(
     Raises:
         FailedPrecondition: The process may not ping: it is not root.
     """
-    with _Pinger(opened or icmp_socket()) as echoes:
+    with _Pinger(opened or icmp_socket()) as pinger:
         for attempt in range(ECHO_TRIES):
-            missing = [address for address in addresses if largest not in echoes.heard(address)]
+            missing = [address for address in addresses if largest not in pinger.heard(address)]
             if not missing:
                 break
             # From the second turn on a small one too: it tells a low path MTU from no answer.
             sizes = (largest, PACKET_BYTES_MIN) if attempt else (largest,)
-            await echoes.ask(dict.fromkeys(missing, sizes), largest)
-        heard = {address: echoes.heard(address) for address in addresses}
-        limited = [address for address, sizes in heard.items() if sizes and largest not in sizes]
+            await pinger.ask(dict.fromkeys(missing, sizes), largest)
+        replied = {address: pinger.heard(address) for address in addresses}
+        limited = [address for address, sizes in replied.items() if sizes and largest not in sizes]
         for _ in range(2 if limited else 0):
-            await echoes.ask(dict.fromkeys(limited, packet_sizes(largest)), largest)
-        return {address: max(echoes.heard(address), default=0) for address in addresses}
+            await pinger.ask(dict.fromkeys(limited, packet_sizes(largest)), largest)
+        return {address: max(pinger.heard(address), default=0) for address in addresses}
 
 
 def icmp_socket() -> socket.socket:
@@ -86,13 +86,13 @@ class _Pinger:
     def __init__(self, opened: socket.socket) -> None:
         self._socket = opened
         self._identifier = int.from_bytes(os.urandom(2))
-        self._replies: dict[str, set[int]] = {}
-        self._wanted: set[tuple[str, int]] = set()
+        self._reply_sizes_by_address: dict[str, set[int]] = {}
+        self._awaited_replies: set[tuple[str, int]] = set()
         self._all_replied = asyncio.Event()
 
     def __enter__(self) -> Self:
         self._socket.setblocking(False)
-        asyncio.get_running_loop().add_reader(self._socket, self._read)
+        asyncio.get_running_loop().add_reader(self._socket, self._read_replies)
         return self
 
     def __exit__(
@@ -106,11 +106,11 @@ class _Pinger:
 
     def heard(self, address: str) -> Collection[int]:
         """Return the sizes that came back from an address."""
-        return self._replies.get(address, ())
+        return self._reply_sizes_by_address.get(address, ())
 
     async def ask(self, sizes: Mapping[str, Collection[int]], largest: int) -> None:
         """Send a request of each size; return once the largest are back, or after a while."""
-        self._wanted = {(address, largest) for address in sizes}
+        self._awaited_replies = {(address, largest) for address in sizes}
         self._all_replied.clear()
         for address, wanted in sizes.items():
             for size in wanted:
@@ -121,14 +121,14 @@ class _Pinger:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(ECHO_WAIT_S):
                 await self._all_replied.wait()
-        self._read()  # replies that came while this process was not scheduled
+        self._read_replies()  # replies that came while this process was not scheduled
 
-    def _read(self) -> None:
+    def _read_replies(self) -> None:
         with contextlib.suppress(BlockingIOError):
-            for _ in range(_REPLIES_MAX):
+            for _ in range(_REPLIES_PER_READ_MAX):
                 source, size = parse_echo_reply(self._socket.recv(1_500), self._identifier)
                 if source:
-                    self._replies.setdefault(source, set()).add(size)
-                    self._wanted.discard((source, size))
-        if not self._wanted:
+                    self._reply_sizes_by_address.setdefault(source, set()).add(size)
+                    self._awaited_replies.discard((source, size))
+        if not self._awaited_replies:
             self._all_replied.set()

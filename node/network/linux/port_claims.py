@@ -19,8 +19,8 @@ from typing import Final
 __all__ = ["CLAIMS_MAX", "Claim", "Claims"]
 
 CLAIMS_MAX: Final = 4_096  # sockets, one a port
-_KINDS: Final = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
-_ANY: Final = "0.0.0.0"  # noqa: S104 - a published port answers on every address
+_SOCKET_TYPES: Final = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
+_WILDCARD_ADDRESS: Final = "0.0.0.0"  # noqa: S104 - a published port answers on every address
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -43,7 +43,7 @@ class Claims:
     def __init__(self) -> None:
         """Hold nothing."""
         # Without a socket while another program still has a port that was taken over.
-        self._held: dict[Claim, tuple[socket.socket | None, str]] = {}
+        self._sockets_and_owners: dict[Claim, tuple[socket.socket | None, str]] = {}
         self._lock = threading.RLock()
 
     def take(self, claim: Claim, owner: str, *, takes_over: bool = False) -> str:
@@ -55,25 +55,25 @@ class Claims:
             takes_over: Claim it also while another program listens on it; it stays claimed.
         """
         with self._lock:
-            if held := self._held.get(claim):
+            if held := self._sockets_and_owners.get(claim):
                 other = held[1]
                 return "" if other == owner else f"port {claim} is published by {other} already"
-            return self._take_new(claim, owner, takes_over=takes_over)
+            return self._bind_and_record(claim, owner, takes_over=takes_over)
 
     def bind_freed(self) -> None:
         """Bind ports that were taken over and that the other program has given up."""
         with self._lock:
-            for claim, (bound_socket, owner) in list(self._held.items()):
+            for claim, (bound_socket, owner) in list(self._sockets_and_owners.items()):
                 if bound_socket is None:
-                    self._take_new(claim, owner, takes_over=True)
+                    self._bind_and_record(claim, owner, takes_over=True)
 
     def holder(self, claim: Claim) -> str:
         """Return the owner of a claimed port; empty: it is not claimed."""
         with self._lock:
-            return self._held[claim][1] if claim in self._held else ""
+            return self._sockets_and_owners[claim][1] if claim in self._sockets_and_owners else ""
 
-    def _take_new(self, claim: Claim, owner: str, *, takes_over: bool) -> str:
-        if len(self._held) >= CLAIMS_MAX:
+    def _bind_and_record(self, claim: Claim, owner: str, *, takes_over: bool) -> str:
+        if len(self._sockets_and_owners) >= CLAIMS_MAX:
             return f"this node publishes {CLAIMS_MAX} ports already, the most it can"
         bound_socket: socket.socket | None = None
         try:
@@ -85,7 +85,7 @@ class Claims:
                 return f"port {claim} cannot be bound: {os.strerror(error.errno or 0)}"
             if not takes_over:
                 return f"port {claim} is used by another program on the machine"
-        self._held[claim] = (bound_socket, owner)
+        self._sockets_and_owners[claim] = (bound_socket, owner)
         return ""
 
     def take_one_of(
@@ -94,7 +94,7 @@ class Claims:
         """Claim the first free one of some ports; of all, if none is given. None: all are taken."""
         for number in numbers or _find_free_port(protocol, host_ip):
             claim = Claim(protocol, host_ip, number)
-            if claim not in self._held and not self.take(claim, owner):
+            if claim not in self._sockets_and_owners and not self.take(claim, owner):
                 return number
         return None
 
@@ -102,43 +102,46 @@ class Claims:
         """Release an owner's other claims."""
         kept = set(claims)
         with self._lock:
-            for claim, (bound_socket, holder) in list(self._held.items()):
+            for claim, (bound_socket, holder) in list(self._sockets_and_owners.items()):
                 if holder == owner and claim not in kept:
                     if bound_socket is not None:
                         bound_socket.close()
-                    del self._held[claim]
+                    del self._sockets_and_owners[claim]
 
     def close(self) -> None:
         """Release all claims."""
         with self._lock:
-            for bound_socket, _ in self._held.values():
+            for bound_socket, _ in self._sockets_and_owners.values():
                 if bound_socket is not None:
                     bound_socket.close()
-            self._held.clear()
+            self._sockets_and_owners.clear()
 
 
 def _bind_port(claim: Claim) -> socket.socket:
     """Return a socket that holds the port."""
-    for reuses in (False, True):
-        opened = socket.socket(socket.AF_INET, _KINDS[claim.protocol])
+    for reuses_address in (False, True):
+        sock = socket.socket(socket.AF_INET, _SOCKET_TYPES[claim.protocol])
         try:
-            if reuses:
+            if reuses_address:
                 # Connections in TIME_WAIT keep a port for a minute; a listening socket still makes
                 # the bind fail.
-                opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            opened.bind((claim.host_ip or _ANY, claim.number))
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.bind((claim.host_ip or _WILDCARD_ADDRESS, claim.number))
         except OSError as error:
-            opened.close()
-            if reuses or error.errno != errno.EADDRINUSE or claim.protocol == "udp":
+            sock.close()
+            if reuses_address or error.errno != errno.EADDRINUSE or claim.protocol == "udp":
                 raise
         else:
-            return opened
+            return sock
     raise AssertionError("the second try returns or raises")
 
 
 def _find_free_port(protocol: str, host_ip: str) -> list[int]:
     """Return a port that the kernel reports as free."""
-    with contextlib.suppress(OSError), socket.socket(socket.AF_INET, _KINDS[protocol]) as probe:
-        probe.bind((host_ip or _ANY, 0))
+    with (
+        contextlib.suppress(OSError),
+        socket.socket(socket.AF_INET, _SOCKET_TYPES[protocol]) as probe,
+    ):
+        probe.bind((host_ip or _WILDCARD_ADDRESS, 0))
         return [int(probe.getsockname()[1])]
     return []

@@ -24,7 +24,7 @@ from dray.node.network.linux.firewalld import forget_tunnel
 
 __all__ = ["remove_all"]
 
-_OWN_LINKS: Final = {TUNNEL: "vxlan", BRIDGE: "bridge"}
+_DRAY_LINK_KINDS: Final = {TUNNEL: "vxlan", BRIDGE: "bridge"}
 
 
 def remove_all() -> None:
@@ -36,7 +36,7 @@ def remove_all() -> None:
         DrayError: A tool is missing or failed; what was removed before stays so.
     """
     links = parse_links(run_tool("ip", "-j", "-d", "address", "show"))
-    for name, kind in _OWN_LINKS.items():
+    for name, kind in _DRAY_LINK_KINDS.items():
         if name in links and links[name].kind == kind:
             run_tool("ip", "link", "delete", name)
     for route in kernel.routes():
@@ -44,13 +44,13 @@ def remove_all() -> None:
             words = ("unreachable", route.destination, "metric", str(GUARD_METRIC))
             run_tool("ip", "route", "delete", *words)
     for table in ("filter", "raw"):
-        _remove_accepts(table)
-    _remove_docker_accepts()
+        _remove_accept_rules(table)
+    _remove_docker_accept_rules()
     run_tool("nft", f"add table ip {TABLE}; delete table ip {TABLE}")  # whether it exists or not
     forget_tunnel()
 
 
-def _remove_accepts(table: str) -> None:
+def _remove_accept_rules(table: str) -> None:
     iptables = (*kernel.IPTABLES, "-t", table)
     try:
         output = run_tool(*iptables, "-S")
@@ -61,10 +61,10 @@ def _remove_accepts(table: str) -> None:
         for rule in dray_rules:
             run_tool(*iptables, "-D", *rule.split()[1:])
         if len(dray_rules) == len(rules) and f"-P {chain} ACCEPT" in output.splitlines():
-            _remove_empty(table, chain)
+            _remove_empty_chain(table, chain)
 
 
-def _remove_empty(table: str, chain: str) -> None:
+def _remove_empty_chain(table: str, chain: str) -> None:
     """Remove a chain, and its table, that iptables has made for dray's rules alone."""
     with contextlib.suppress(CommandFailed):  # iptables does not use nftables here
         run_tool("nft", "delete", "chain", "ip", table, chain)
@@ -72,7 +72,7 @@ def _remove_empty(table: str, chain: str) -> None:
             run_tool("nft", "delete", "table", "ip", table)
 
 
-def _remove_docker_accepts() -> None:
+def _remove_docker_accept_rules() -> None:
     """Remove the accepts in Docker's nftables backend; one of them went with the bridge."""
     chain = ("ip", DOCKER_TABLE, DOCKER_RAW)
     with contextlib.suppress(CommandFailed):  # Docker uses iptables, or is replacing the chain

@@ -16,7 +16,7 @@ NETLINK_TIMEOUT_S: Final = 30.0  # the kernel makes one change of the network af
 INTERFACE_GONE_ERRNOS: Final = (errno.ENODEV, errno.ENOENT, errno.EINVAL, errno.EOPNOTSUPP)
 """Errors of changes to an interface that has gone or has left its bridge."""
 
-_ANSWER_BYTES_MAX: Final = 4_096
+_RESPONSE_BYTES_MAX: Final = 4_096
 
 
 def rtnetlink_socket() -> socket.socket:
@@ -33,7 +33,7 @@ def change(opened: socket.socket, message_type: int, body: bytes) -> int:
         OSError: The kernel does not answer.
     """
     opened.send(request(message_type, ACK, 1, body))
-    return error_number(opened.recv(_ANSWER_BYTES_MAX)[HEADER.size :])
+    return error_number(opened.recv(_RESPONSE_BYTES_MAX)[HEADER.size :])
 
 
 def bridge_ports() -> frozenset[str]:

@@ -43,7 +43,7 @@ class _RetainedFact:
     expires_s: float
 
 
-_ByService = Mapping[ServiceKey, list[tuple[Member, ServiceFacts]]]
+_RetainedByService = Mapping[ServiceKey, list[tuple[Member, ServiceFacts]]]
 
 
 class Carryover:
@@ -51,16 +51,16 @@ class Carryover:
 
     def __init__(self, first: FactView) -> None:
         """Start from a view, with nothing carried over."""
-        self._last = first
+        self._last_view = first
         self._facts: dict[FactKey, _RetainedFact] = {}  # replaced, never changed: views share it
-        self._services: _ByService = {}
-        self._expiries = 0
-        self._expired_at = 0
-        self._carried_at = 0
+        self._services: _RetainedByService = {}
+        self._expiry_count = 0
+        self._last_expiry_sequence = 0
+        self._last_retention_sequence = 0
 
     def follow(self, view: FactView, changed: Iterable[FactKey], now_s: float) -> None:
         """Process the store's next view, given the keys of the facts that changed in it."""
-        last, self._last = self._last, view
+        last, self._last_view = self._last_view, view
         facts = {key: old for key, old in self._facts.items() if view.fact(key) is None}
         for key in changed:
             before, after = last.member(key.node_id), view.member(key.node_id)
@@ -70,7 +70,7 @@ class Carryover:
             if after.life > old.version.life:
                 facts[key] = _RetainedFact(old, before, now_s + CARRYOVER_TTL_S)
         if facts or self._facts:
-            self._carried_at = view.sequence + self._expiries
+            self._last_retention_sequence = view.sequence + self._expiry_count
             self._set_retained(facts)
 
     def expire(self, view: FactView, now_s: float) -> bool:
@@ -79,16 +79,16 @@ class Carryover:
         if len(kept) == len(self._facts):
             return False
         self._set_retained(kept)
-        self._expiries += 1
-        self._expired_at = view.sequence + self._expiries
+        self._expiry_count += 1
+        self._last_expiry_sequence = view.sequence + self._expiry_count
         return True
 
     def view(self, view: FactView) -> FactView:
         """Return a view of the store with the facts that are carried over."""
-        if not (self._carried_at or self._expiries):
+        if not (self._last_retention_sequence or self._expiry_count):
             return view
-        numbers = (self._expiries, self._expired_at, self._carried_at)
-        return _View(view, self._facts, self._services, *numbers)
+        numbers = (self._expiry_count, self._last_expiry_sequence, self._last_retention_sequence)
+        return _ViewWithRetainedFacts(view, self._facts, self._services, *numbers)
 
     def _set_retained(self, facts: dict[FactKey, _RetainedFact]) -> None:
         if facts == self._facts:
@@ -104,29 +104,29 @@ class Carryover:
 
 
 @dataclass(frozen=True, slots=True)
-class _View:
+class _ViewWithRetainedFacts:
     """A `FactView` of the store's facts and of those that are carried over.
 
     Attributes:
         _store: The store's view.
         _facts: The facts that are carried over.
         _services: What they say of services.
-        _expiries: How often some expired. The store does not count that as a change, so this is
+        _expiry_count: How often some expired. The store does not count that as a change, so this is
             added to its sequence.
-        _expired_at: The sequence of the last expiry.
-        _carried_at: The last sequence at which facts were carried over or replaced.
+        _last_expiry_sequence: The sequence of the last expiry.
+        _last_retention_sequence: The last sequence at which facts were carried over or replaced.
     """
 
     _store: FactView
     _facts: Mapping[FactKey, _RetainedFact]
-    _services: _ByService
-    _expiries: int
-    _expired_at: int
-    _carried_at: int
+    _services: _RetainedByService
+    _expiry_count: int
+    _last_expiry_sequence: int
+    _last_retention_sequence: int
 
     @property
     def sequence(self) -> int:
-        return self._store.sequence + self._expiries
+        return self._store.sequence + self._expiry_count
 
     def members(self) -> Iterator[Member]:
         return self._store.members()
@@ -161,12 +161,12 @@ class _View:
         return self._store.fact(key) or (self._facts[key].fact if key in self._facts else None)
 
     def changed_since(self, sequence: int) -> frozenset[ServiceKey] | None:
-        if sequence < self._expired_at:
+        if sequence < self._last_expiry_sequence:
             return None
-        changed = self._store.changed_since(sequence - self._expiries)
+        changed = self._store.changed_since(sequence - self._expiry_count)
         return None if changed is None else changed.union(self._services)
 
     def only_adds_since(self, sequence: int) -> bool:
-        if sequence < max(self._expired_at, self._carried_at):
+        if sequence < max(self._last_expiry_sequence, self._last_retention_sequence):
             return False
-        return self._store.only_adds_since(sequence - self._expiries)
+        return self._store.only_adds_since(sequence - self._expiry_count)

@@ -10,9 +10,7 @@ from dray.node.gossip.core.wire.messages import PIECE_BYTES_MAX, FactPiece
 
 __all__ = ["PARTIAL_FACTS_MAX", "FactReassembler", "fragment_fact"]
 
-PARTIAL_FACTS_MAX: Final = (
-    64  # facts that are incomplete at one time; beyond it the oldest is dropped
-)
+PARTIAL_FACTS_MAX: Final = 64  # facts in reassembly; beyond it the oldest is dropped
 
 
 def fragment_fact(fact: Fact) -> list[bytes]:
@@ -51,16 +49,16 @@ class FactReassembler:
         if piece.data is None or piece.count == 1:
             self._parts.pop(piece.key, None)
             return Fact(piece.key, piece.version, piece.data)
-        known = self._parts.get(piece.key)
-        if known is not None and known[0] > piece.version:
+        partial = self._parts.get(piece.key)
+        if partial is not None and partial[0] > piece.version:
             return None
-        if known is None or known[:2] != (piece.version, piece.count):
+        if partial is None or partial[:2] != (piece.version, piece.count):
             self._parts.pop(piece.key, None)
             if len(self._parts) >= PARTIAL_FACTS_MAX:
                 del self._parts[next(iter(self._parts))]
-            known = (piece.version, piece.count, {})
-            self._parts[piece.key] = known
-        parts = known[2]
+            partial = (piece.version, piece.count, {})
+            self._parts[piece.key] = partial
+        parts = partial[2]
         parts[piece.index] = piece.data
         if len(parts) < piece.count:
             return None

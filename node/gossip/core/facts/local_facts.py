@@ -25,9 +25,9 @@ class OwnFacts:
     def __init__(self, store: FactStore, node_id: NodeId, life: int) -> None:
         self._store = store
         self._node_id = node_id
-        self._life = life
-        self._version = 0
-        self._refused: dict[str, PublishFact] = {}  # they may fit later
+        self._boot_number = life
+        self._last_version = 0
+        self._refused_by_name: dict[str, PublishFact] = {}  # they may fit later
 
     def key(self, name: str) -> FactKey:
         """Return the key of this node's fact of that name."""
@@ -36,45 +36,51 @@ class OwnFacts:
     def adopt(self) -> None:
         """Continue from the newest version that the store has of this node's facts."""
         facts = self._store.facts_of(self._node_id).facts.values()
-        self._version = max((fact.version.version for fact in facts), default=self._version)
+        self._last_version = max(
+            (fact.version.version for fact in facts), default=self._last_version
+        )
 
     def publish(self, command: PublishFact, now_s: float) -> Fact | FactRefused | None:
         """Write a fact; return it to be sent, None if nothing changes, or why it is refused."""
-        self._refused.pop(command.name, None)
-        written = self._publish(command, now_s)
+        self._refused_by_name.pop(command.name, None)
+        written = self._try_publish(command, now_s)
         if isinstance(written, FactRefused):
-            self._refused[command.name] = command
+            self._refused_by_name[command.name] = command
         return written
 
     def publish_refused(self, now_s: float) -> list[Fact]:
         """Retry refused publications; return the facts that now fit, to be sent."""
-        results = [self.publish(command, now_s) for command in tuple(self._refused.values())]
+        results = [
+            self.publish(command, now_s) for command in tuple(self._refused_by_name.values())
+        ]
         return [result for result in results if isinstance(result, Fact)]
 
-    def _publish(self, command: PublishFact, now_s: float) -> Fact | FactRefused | None:
-        known = self._store.facts_of(self._node_id)
-        old = known.facts.get(command.name)
+    def _try_publish(self, command: PublishFact, now_s: float) -> Fact | FactRefused | None:
+        node_facts = self._store.facts_of(self._node_id)
+        old = node_facts.facts.get(command.name)
         old_value = old.value if old is not None else None
         if old_value == command.value:
             return None
         old_bytes = fact_bytes(command.name, old_value) if old_value is not None else 0
-        reason = _check_limits(command, known.size_bytes - old_bytes)
+        reason = _check_limits(command, node_facts.size_bytes - old_bytes)
         if reason:
             return FactRefused(command.name, reason)
-        return self._write(command.name, command.value, self._version + 1, now_s)
+        return self._write(command.name, command.value, self._last_version + 1, now_s)
 
     def override_stale_fact(self, fact: Fact, now_s: float) -> Fact | None:
         """Override a received newer version of one of this node's facts with a still newer one."""
         version = fact.version
-        if version.life != self._life or version.version >= VERSION_MAX:
+        if version.life != self._boot_number or version.version >= VERSION_MAX:
             return None  # from another daemon with this id, or forged: cannot be outranked
         old = self._store.facts_of(self._node_id).facts.get(fact.key.name)
         value = old.value if old is not None else None
-        return self._write(fact.key.name, value, max(self._version, version.version) + 1, now_s)
+        return self._write(
+            fact.key.name, value, max(self._last_version, version.version) + 1, now_s
+        )
 
     def _write(self, name: str, value: bytes | None, version: int, now_s: float) -> Fact:
-        self._version = version
-        fact = Fact(FactKey(self._node_id, name), FactVersion(self._life, version), value)
+        self._last_version = version
+        fact = Fact(FactKey(self._node_id, name), FactVersion(self._boot_number, version), value)
         merged = self._store.merge(fact, now_s)
         assert merged is MergeResult.TAKEN, f"a node's own new value was {merged.name}"
         return fact

@@ -65,40 +65,48 @@ ALIASES_MAX: Final = 256
 NAME_BYTES_MAX: Final = 255
 
 _FORMAT_VERSION: Final = 1
-_PREFIX: Final = "service:"
+_SERVICE_FACT_PREFIX: Final = "service:"
 _PROTOCOLS: Final = ("tcp", "udp", "sctp")
-_PUBLISHED_PROTOCOLS: Final = {protocol.value: protocol for protocol in PortProtocol}
-_TAKES_OVER_FLAG: Final = 0x80  # beside the mode of a published port
-_MODES: Final = {mode.value: mode for mode in PublishMode}
-_HEALTHS: Final = {health.value: health for health in Health}
+_PORT_PROTOCOLS_BY_VALUE: Final = {protocol.value: protocol for protocol in PortProtocol}
+_PORT_TAKEOVER_FLAG: Final = 0x80  # beside the mode of a published port
+_PUBLISH_MODES_BY_VALUE: Final = {mode.value: mode for mode in PublishMode}
+_HEALTH_BY_VALUE: Final = {health.value: health for health in Health}
 _AFFINITY_FLAG: Final = 0x01
-_STATIC_FLAG: Final = 0x02
-_SHARES_FLAG: Final = 0x04  # older releases cannot read it: the leader begins no canary update
+_STATIC_ADDRESSES_FLAG: Final = 0x02
+_TRAFFIC_SHARES_FLAG: Final = (
+    0x04  # older releases cannot read it: the leader begins no canary update
+)
 _HEALTH_MASK: Final = 0x07
 _DRAINING_FLAG: Final = 0x08
-_ADDRESS_FLAG: Final = 0x10
-_ADDRESS6_FLAG: Final = 0x20
-_ENDPOINT_FLAGS: Final = _HEALTH_MASK | _DRAINING_FLAG | _ADDRESS_FLAG | _ADDRESS6_FLAG
-_ENDPOINT: Final = struct.Struct(">I16sB")
+_HAS_IPV4_FLAG: Final = 0x10
+_HAS_IPV6_FLAG: Final = 0x20
+_ENDPOINT_FLAGS: Final = _HEALTH_MASK | _DRAINING_FLAG | _HAS_IPV4_FLAG | _HAS_IPV6_FLAG
+_ENDPOINT_STRUCT: Final = struct.Struct(">I16sB")
 _U32_MAX: Final = 2**32 - 1
 _U63_MAX: Final = 2**63 - 1
 
-_SHARE_MAX: Final = 101  # per cent, plus one
+_ENCODED_TRAFFIC_SHARE_MAX: Final = 101  # per cent, plus one
 
-_Group = tuple[
+_EndpointGroupKey = tuple[
     tuple[EndpointPort, ...], tuple[str, ...], tuple[tuple[str, str], ...], Epoch, int | None
 ]
 
 
 def service_fact_name(service: ServiceKey) -> str:
     """Return the name of the fact that holds what a node publishes about a service."""
-    return f"{_PREFIX}{service.project}/{service.service}"
+    return f"{_SERVICE_FACT_PREFIX}{service.project}/{service.service}"
 
 
 def service_of_fact(name: str) -> ServiceKey | None:
     """Return the service that a fact is about, or None for a fact about anything else."""
-    project, slash, service = name.removeprefix(_PREFIX).partition("/")
-    if not name.startswith(_PREFIX) or not slash or not project or not service or "/" in service:
+    project, slash, service = name.removeprefix(_SERVICE_FACT_PREFIX).partition("/")
+    if (
+        not name.startswith(_SERVICE_FACT_PREFIX)
+        or not slash
+        or not project
+        or not service
+        or "/" in service
+    ):
         return None
     return ServiceKey(project, service)
 
@@ -109,34 +117,34 @@ def pack_service(facts: ServiceFacts) -> bytes | Malformed:
     The order of endpoints does not matter: equal sets give equal bytes. More than the limits allow,
     or ids or addresses that are not in their canonical text form, give a `Malformed`.
     """
-    groups: dict[_Group, list[Endpoint]] = {}
+    groups: dict[_EndpointGroupKey, list[Endpoint]] = {}
     for endpoint in facts.endpoints:
-        shared = (
+        group_key = (
             endpoint.ports,
             endpoint.networks,
             endpoint.aliases,
             endpoint.epoch,
             endpoint.share,
         )
-        groups.setdefault(shared, []).append(endpoint)
+        groups.setdefault(group_key, []).append(endpoint)
     writer = Writer()
     has_shares = any(endpoint.share is not None for endpoint in facts.endpoints)
     try:
         writer.fixed(_FORMAT_VERSION, 1)
         writer.uvarint(facts.service_revision)
-        marks = _AFFINITY_FLAG if facts.affinity else 0
-        marks |= _SHARES_FLAG if has_shares else 0
-        writer.fixed(marks | (_STATIC_FLAG if facts.static else 0), 1)
+        flags = _AFFINITY_FLAG if facts.affinity else 0
+        flags |= _TRAFFIC_SHARES_FLAG if has_shares else 0
+        writer.fixed(flags | (_STATIC_ADDRESSES_FLAG if facts.static else 0), 1)
         writer.address(facts.vip)
         if facts.static:
-            _write_static(writer, facts.static)
+            _write_static_addresses(writer, facts.static)
         _write_count(writer, len(facts.published), PUBLISHED_MAX)
         for port in facts.published:
-            _write_published(writer, port)
+            _write_published_port(writer, port)
         writer.uvarint(len(groups))
         heads = sorted(
-            (_pack_shared(shared, has_shares=has_shares), members)
-            for shared, members in groups.items()
+            (_pack_group_header(group_key, has_shares=has_shares), members)
+            for group_key, members in groups.items()
         )
         for head, members in heads:
             writer.raw(head)
@@ -161,44 +169,44 @@ def unpack_service(service: ServiceKey, value: bytes) -> ServiceFacts | Malforme
     if len(value) > FACT_VALUE_BYTES_MAX:
         return Malformed(f"{len(value)} bytes where the limit is {FACT_VALUE_BYTES_MAX}")
     try:
-        return _unpack(service, Reader(value))
+        return _read_service_facts(service, Reader(value))
     except WireError as error:
         return Malformed(str(error))
 
 
-def _unpack(service: ServiceKey, reader: Reader) -> ServiceFacts:
-    form = reader.fixed(1)
-    if form != _FORMAT_VERSION:
-        raise WireError(f"there is no form {form} of a service's facts")
+def _read_service_facts(service: ServiceKey, reader: Reader) -> ServiceFacts:
+    format_version = reader.fixed(1)
+    if format_version != _FORMAT_VERSION:
+        raise WireError(f"there is no form {format_version} of a service's facts")
     revision = ServiceRevision(reader.uvarint(_U63_MAX))
-    marks = reader.fixed(1)
-    if marks & ~(_AFFINITY_FLAG | _STATIC_FLAG | _SHARES_FLAG):
-        raise WireError(f"there are no marks {marks:#x}")
+    flags = reader.fixed(1)
+    if flags & ~(_AFFINITY_FLAG | _STATIC_ADDRESSES_FLAG | _TRAFFIC_SHARES_FLAG):
+        raise WireError(f"there are no marks {flags:#x}")
     vip = reader.address()
-    static = _read_static(reader) if marks & _STATIC_FLAG else ()
-    published = tuple(_read_published(reader) for _ in range(reader.uvarint(PUBLISHED_MAX)))
+    static = _read_static_addresses(reader) if flags & _STATIC_ADDRESSES_FLAG else ()
+    published = tuple(_read_published_port(reader) for _ in range(reader.uvarint(PUBLISHED_MAX)))
     endpoints: list[Endpoint] = []
     last_head = b""
-    has_shares = bool(marks & _SHARES_FLAG)
+    has_shares = bool(flags & _TRAFFIC_SHARES_FLAG)
     for _ in range(reader.uvarint(ENDPOINTS_PER_FACT_MAX)):
         start = reader.at
-        shared = _unpack_shared(reader, has_shares=has_shares)
+        group_key = _unpack_group_header(reader, has_shares=has_shares)
         head = reader.since(start)
         if head <= last_head:
             raise WireError("groups out of order")
         last_head = head
         endpoints += _unpack_endpoints(
-            service, reader, shared, ENDPOINTS_PER_FACT_MAX - len(endpoints)
+            service, reader, group_key, ENDPOINTS_PER_FACT_MAX - len(endpoints)
         )
     reader.end()
     if has_shares and all(endpoint.share is None for endpoint in endpoints):
         raise WireError("marked as having shares, and has none")
     endpoints.sort(key=lambda endpoint: (endpoint.slot.slot, endpoint.task_id))
-    is_affine = bool(marks & _AFFINITY_FLAG)
+    is_affine = bool(flags & _AFFINITY_FLAG)
     return ServiceFacts(revision, vip, published, is_affine, tuple(endpoints), static)
 
 
-def _write_static(writer: Writer, static: tuple[tuple[str, str], ...]) -> None:
+def _write_static_addresses(writer: Writer, static: tuple[tuple[str, str], ...]) -> None:
     _write_count(writer, len(static), NETWORKS_MAX)
     for network, address in sorted(static):
         writer.text(network, NAME_BYTES_MAX)
@@ -208,7 +216,7 @@ def _write_static(writer: Writer, static: tuple[tuple[str, str], ...]) -> None:
         writer.raw(packed)
 
 
-def _read_static(reader: Reader) -> tuple[tuple[str, str], ...]:
+def _read_static_addresses(reader: Reader) -> tuple[tuple[str, str], ...]:
     count = reader.uvarint(NETWORKS_MAX)
     addresses = [(reader.text(NAME_BYTES_MAX), address_text(reader.raw(4))) for _ in range(count)]
     if not addresses or addresses != sorted(set(addresses)):
@@ -216,41 +224,41 @@ def _read_static(reader: Reader) -> tuple[tuple[str, str], ...]:
     return tuple(addresses)
 
 
-def _write_published(writer: Writer, port: PublishedPort) -> None:
+def _write_published_port(writer: Writer, port: PublishedPort) -> None:
     writer.fixed(port.target, 2)
     writer.fixed(port.published, 2)
     writer.fixed(port.published_end, 2)
     writer.fixed(port.protocol.value, 1)
-    writer.fixed(port.mode.value | (_TAKES_OVER_FLAG if port.takes_over else 0), 1)
+    writer.fixed(port.mode.value | (_PORT_TAKEOVER_FLAG if port.takes_over else 0), 1)
     writer.text(port.host_ip, NAME_BYTES_MAX)
     writer.text(port.name, NAME_BYTES_MAX)
     writer.text(port.app_protocol, NAME_BYTES_MAX)
 
 
-def _read_published(reader: Reader) -> PublishedPort:
+def _read_published_port(reader: Reader) -> PublishedPort:
     target, published, end = reader.fixed(2), reader.fixed(2), reader.fixed(2)
-    protocol, marked = reader.fixed(1), reader.fixed(1)
-    mode = marked & ~_TAKES_OVER_FLAG
-    if protocol not in _PUBLISHED_PROTOCOLS or mode not in _MODES:
+    protocol, mode_and_flag = reader.fixed(1), reader.fixed(1)
+    mode = mode_and_flag & ~_PORT_TAKEOVER_FLAG
+    if protocol not in _PORT_PROTOCOLS_BY_VALUE or mode not in _PUBLISH_MODES_BY_VALUE:
         raise WireError(f"there is no protocol {protocol} or mode {mode}")
     return PublishedPort(
         target,
         published,
         end,
-        _PUBLISHED_PROTOCOLS[protocol],
-        _MODES[mode],
+        _PORT_PROTOCOLS_BY_VALUE[protocol],
+        _PUBLISH_MODES_BY_VALUE[mode],
         reader.text(NAME_BYTES_MAX),
         reader.text(NAME_BYTES_MAX),
         reader.text(NAME_BYTES_MAX),
-        takes_over=bool(marked & _TAKES_OVER_FLAG),
+        takes_over=bool(mode_and_flag & _PORT_TAKEOVER_FLAG),
     )
 
 
-def _pack_shared(shared: _Group, *, has_shares: bool) -> bytes:
-    ports, networks, aliases, epoch, share = shared
+def _pack_group_header(group_key: _EndpointGroupKey, *, has_shares: bool) -> bytes:
+    ports, networks, aliases, epoch, share = group_key
     writer = Writer()
     if has_shares:
-        if share is not None and not 0 <= share < _SHARE_MAX:
+        if share is not None and not 0 <= share < _ENCODED_TRAFFIC_SHARE_MAX:
             raise WireError("a share beyond 100 %")
         writer.fixed(0 if share is None else share + 1, 1)
     _write_count(writer, len(ports), PORTS_MAX)
@@ -274,9 +282,9 @@ def _pack_shared(shared: _Group, *, has_shares: bool) -> bytes:
     return writer.take()
 
 
-def _unpack_shared(reader: Reader, *, has_shares: bool) -> _Group:
+def _unpack_group_header(reader: Reader, *, has_shares: bool) -> _EndpointGroupKey:
     share = reader.fixed(1) if has_shares else 0
-    if share > _SHARE_MAX:
+    if share > _ENCODED_TRAFFIC_SHARE_MAX:
         raise WireError("a share beyond 100 %")
     ports = tuple(_unpack_port(reader) for _ in range(reader.uvarint(PORTS_MAX)))
     networks = tuple(reader.text(NAME_BYTES_MAX) for _ in range(reader.uvarint(NETWORKS_MAX)))
@@ -293,13 +301,13 @@ def _pack_endpoint(endpoint: Endpoint) -> bytes:
         raise WireError("a slot beyond 32 bits")
     if ":" in endpoint.address or (endpoint.address6 and ":" not in endpoint.address6):
         raise WireError("an address of the wrong family")
-    marks = endpoint.health.value | (_DRAINING_FLAG if endpoint.draining else 0)
+    flags = endpoint.health.value | (_DRAINING_FLAG if endpoint.draining else 0)
     address, address6 = address_bytes(endpoint.address), address_bytes(endpoint.address6)
-    marks |= (_ADDRESS_FLAG if address else 0) | (_ADDRESS6_FLAG if address6 else 0)
+    flags |= (_HAS_IPV4_FLAG if address else 0) | (_HAS_IPV6_FLAG if address6 else 0)
     writer = Writer()
     writer.fixed(endpoint.slot.slot, 4)
     writer.id(endpoint.task_id)
-    writer.fixed(marks, 1)
+    writer.fixed(flags, 1)
     return writer.take() + address + address6
 
 
@@ -318,10 +326,10 @@ def _unpack_port(reader: Reader) -> EndpointPort:
 
 
 def _unpack_endpoints(
-    service: ServiceKey, reader: Reader, shared: _Group, endpoints_max: int
+    service: ServiceKey, reader: Reader, group_key: _EndpointGroupKey, endpoints_max: int
 ) -> list[Endpoint]:
     """Decode the endpoints of one group. This is the hot loop of a join, so it makes few calls."""
-    ports, networks, aliases, epoch, share = shared
+    ports, networks, aliases, epoch, share = group_key
     project, name = service.project, service.service
     count = reader.uvarint(endpoints_max)
     if count == 0:
@@ -330,11 +338,11 @@ def _unpack_endpoints(
     last = b""
     for _ in range(count):
         start = reader.at
-        slot, task_id, marks = _ENDPOINT.unpack(reader.raw(_ENDPOINT.size))
-        if marks & ~_ENDPOINT_FLAGS or marks & _HEALTH_MASK not in _HEALTHS:
-            raise WireError(f"there are no marks {marks:#x}")
-        address = address_text(reader.raw(4)) if marks & _ADDRESS_FLAG else ""
-        address6 = address_text(reader.raw(16)) if marks & _ADDRESS6_FLAG else ""
+        slot, task_id, flags = _ENDPOINT_STRUCT.unpack(reader.raw(_ENDPOINT_STRUCT.size))
+        if flags & ~_ENDPOINT_FLAGS or flags & _HEALTH_MASK not in _HEALTH_BY_VALUE:
+            raise WireError(f"there are no marks {flags:#x}")
+        address = address_text(reader.raw(4)) if flags & _HAS_IPV4_FLAG else ""
+        address6 = address_text(reader.raw(16)) if flags & _HAS_IPV6_FLAG else ""
         packed = reader.since(start)
         if packed < last:
             raise WireError("endpoints out of order")
@@ -346,8 +354,8 @@ def _unpack_endpoints(
                 epoch,
                 address,
                 address6,
-                _HEALTHS[marks & _HEALTH_MASK],
-                bool(marks & _DRAINING_FLAG),
+                _HEALTH_BY_VALUE[flags & _HEALTH_MASK],
+                bool(flags & _DRAINING_FLAG),
                 ports,
                 networks,
                 aliases,

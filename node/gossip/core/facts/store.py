@@ -71,12 +71,12 @@ TOMBSTONES_MAX: Final = 512  # of one node; the oldest go first
 # made room for it.
 RECEIVED_BYTES_MAX: Final = 2 * FACTS_BYTES_MAX
 MAP_SHARDS: Final = 64
-FACTS_PER_NODE_MAX: Final = 2_048  # living ones; as many as there could be of 32 bytes each
+FACTS_PER_NODE_MAX: Final = 2_048  # without tombstones; as many as fit at 32 bytes each
 
 _K = TypeVar("_K", bound=Hashable)
 _V = TypeVar("_V")
-_Published = dict[NodeId, ServiceFacts]
-_GONE: Final = (MemberState.DEAD, MemberState.LEFT)
+_ServiceFactsByNode = dict[NodeId, ServiceFacts]
+_GONE_STATES: Final = (MemberState.DEAD, MemberState.LEFT)
 
 
 class MergeResult(enum.Enum):
@@ -138,11 +138,11 @@ def fact_bytes(name: str, value: bytes) -> int:
 
 
 def _member_hash(member: Member) -> int:
-    return _version_hash(member.node_id, member.life, member.incarnation)
+    return _member_version_hash(member.node_id, member.life, member.incarnation)
 
 
 @functools.lru_cache(CACHE_ITEMS_MAX)
-def _version_hash(node_id: NodeId, life: int, incarnation: int) -> int:
+def _member_version_hash(node_id: NodeId, life: int, incarnation: int) -> int:
     return _hash64(node_id.encode(), b"%d.%d" % (life, incarnation))
 
 
@@ -154,12 +154,12 @@ def _hash64(*parts: bytes) -> int:
     return int.from_bytes(digest.digest(), "big")
 
 
-def _precedence(fact: Fact) -> tuple[FactVersion, bool, bytes]:
+def _fact_precedence(fact: Fact) -> tuple[FactVersion, bool, bytes]:
     return (fact.version, fact.value is None, fact.value or b"")
 
 
 @dataclass(frozen=True, slots=True)
-class _Change:
+class _ViewChange:
     """The services that changed in one view, and whether the change only added endpoints."""
 
     sequence: int
@@ -172,17 +172,17 @@ class View:
     """An immutable snapshot of the store; implements `FactView`.
 
     `_history` has the latest changes, oldest first, and is complete from the sequence
-    `_complete_from` on. `_found` caches endpoints, because the DNS server and the load balancer ask
+    `_history_start_sequence` on. `_endpoints_cache` caches endpoints, because the DNS server and the load balancer ask
     for the same ones.
     """
 
     _sequence: int
     _members: ShardedMapView[NodeId, Member]
     _facts: ShardedMapView[NodeId, NodeFacts]
-    _services: ShardedMapView[ServiceKey, _Published]
-    _history: tuple[_Change, ...]
-    _complete_from: int
-    _found: dict[ServiceKey, tuple[EndpointView, ...]] = dataclasses.field(
+    _services: ShardedMapView[ServiceKey, _ServiceFactsByNode]
+    _history: tuple[_ViewChange, ...]
+    _history_start_sequence: int
+    _endpoints_cache: dict[ServiceKey, tuple[EndpointView, ...]] = dataclasses.field(
         default_factory=dict, compare=False, repr=False
     )
 
@@ -215,20 +215,20 @@ class View:
         best_rank = (False, 0)
         for node_id in sorted(published):
             facts = published[node_id]
-            rank = (self._is_usable(node_id), facts.service_revision)
+            rank = (self._is_node_present(node_id), facts.service_revision)
             if best is None or rank > best_rank:
                 best, best_rank = facts, rank
         assert best is not None, "a service is listed while a node publishes it"
         endpoints = tuple(view.endpoint for view in self.endpoints(service))
         return dataclasses.replace(best, endpoints=endpoints)
 
-    def _is_usable(self, node_id: NodeId) -> bool:
+    def _is_node_present(self, node_id: NodeId) -> bool:
         member = self._members.get(node_id)
-        return member is not None and member.state not in _GONE
+        return member is not None and member.state not in _GONE_STATES
 
     def endpoints(self, service: ServiceKey) -> tuple[EndpointView, ...]:
         """Return all known endpoints of a service by (slot, node id, task id)."""
-        known = self._found.get(service)
+        known = self._endpoints_cache.get(service)
         if known is not None:
             return known
         views: list[EndpointView] = []
@@ -238,8 +238,8 @@ class View:
             about = (node_id, member.state, is_daemon_down(member))
             views += [EndpointView(endpoint, *about) for endpoint in facts.endpoints]
         views.sort(key=lambda e: (e.endpoint.slot.slot, e.node_id, e.endpoint.task_id))
-        self._found[service] = tuple(views)
-        return self._found[service]
+        self._endpoints_cache[service] = tuple(views)
+        return self._endpoints_cache[service]
 
     def fact(self, key: FactKey) -> Fact | None:
         """Return one fact, or None if it is unknown or deleted."""
@@ -248,7 +248,7 @@ class View:
 
     def changed_since(self, sequence: int) -> frozenset[ServiceKey] | None:
         """Return the services that changed after view `sequence`; None means possibly all."""
-        if sequence < self._complete_from or sequence > self._sequence:
+        if sequence < self._history_start_sequence or sequence > self._sequence:
             return None
         changed: set[ServiceKey] = set()
         for change in self._changes_since(sequence):
@@ -257,12 +257,12 @@ class View:
 
     def only_adds_since(self, sequence: int) -> bool:
         """Return whether services changed after view `sequence`, and only by additions."""
-        if sequence < self._complete_from or sequence > self._sequence:
+        if sequence < self._history_start_sequence or sequence > self._sequence:
             return False
         adds = [change.only_adds for change in self._changes_since(sequence)]
         return bool(adds) and all(adds)
 
-    def _changes_since(self, sequence: int) -> Iterator[_Change]:
+    def _changes_since(self, sequence: int) -> Iterator[_ViewChange]:
         """Yield the changes after a view, the latest first."""
         for change in reversed(self._history):
             if change.sequence <= sequence:
@@ -286,13 +286,13 @@ class FactStore:
         """
         self._members: ShardedMap[NodeId, Member] = _new_sharded_map()
         self._facts: ShardedMap[NodeId, NodeFacts] = _new_sharded_map()
-        self._services: ShardedMap[ServiceKey, _Published] = _new_sharded_map()
-        self._history: tuple[_Change, ...] = ()
-        self._complete_from = first_sequence
+        self._services: ShardedMap[ServiceKey, _ServiceFactsByNode] = _new_sharded_map()
+        self._history: tuple[_ViewChange, ...] = ()
+        self._history_start_sequence = first_sequence
         self._sequence = first_sequence
         self._view: View | None = None
         self._changed_keys: set[FactKey] = set()
-        self._tombstones: dict[FactKey, float] = {}
+        self._tombstone_times_s: dict[FactKey, float] = {}
         self.bucket_digests: list[int] = [0] * BUCKETS
         self.digest = 0  # the xor of them all
         self.unreadable_facts = 0
@@ -308,7 +308,7 @@ class FactStore:
                 self._facts.view(),
                 self._services.view(),
                 self._history,
-                self._complete_from,
+                self._history_start_sequence,
             )
         return self._view
 
@@ -320,7 +320,7 @@ class FactStore:
     @property
     def tombstones(self) -> int:
         """How many deleted facts are still remembered."""
-        return len(self._tombstones)
+        return len(self._tombstone_times_s)
 
     def __len__(self) -> int:
         return len(self._members)
@@ -359,19 +359,19 @@ class FactStore:
         before = self._members.get(member.node_id)
         if before == member:
             return
-        touched: set[ServiceKey] = set()
+        changed_services: set[ServiceKey] = set()
         if before is not None and precedence(before) == precedence(member):
             self._members.put(member.node_id, member)
             if is_daemon_down(before) is not is_daemon_down(member):
-                touched = self._services_on(member.node_id)
+                changed_services = self._services_published_by(member.node_id)
         else:
-            touched = self._services_on(member.node_id)
+            changed_services = self._services_published_by(member.node_id)
             self._uncount(before)
             self._members.put(member.node_id, member)
             if self.facts_of(member.node_id).life < member.life:
                 self._drop_facts(member.node_id)
             self._count(member)
-        self._record_change(touched)
+        self._record_change(changed_services)
 
     def forget_member(self, node_id: NodeId) -> None:
         """Delete a member and all its facts."""
@@ -379,9 +379,9 @@ class FactStore:
         if member is None:
             return
         self._uncount(member)
-        touched = self._drop_facts(node_id)
+        changed_services = self._drop_facts(node_id)
         self._members.drop(node_id)
-        self._record_change(touched)
+        self._record_change(changed_services)
 
     # ---- facts
 
@@ -394,26 +394,28 @@ class FactStore:
         known = self.facts_of(node_id)
         if fact.version.life < max(member.life, known.life):
             return MergeResult.KNOWN
-        is_new_life = fact.version.life > known.life
-        old = None if is_new_life else known.facts.get(name)
-        if old is not None and _precedence(old) >= _precedence(fact):
+        is_new_boot = fact.version.life > known.life
+        old = None if is_new_boot else known.facts.get(name)
+        if old is not None and _fact_precedence(old) >= _fact_precedence(fact):
             return MergeResult.KNOWN
-        new = _with_fact(NO_FACTS if is_new_life else known, old, fact)
+        new = _with_fact(NO_FACTS if is_new_boot else known, old, fact)
         if new.size_bytes > RECEIVED_BYTES_MAX or new.living > FACTS_PER_NODE_MAX:
             return MergeResult.REFUSED
         self._uncount(member)
-        touched = self._drop_facts(node_id) if is_new_life else set()
+        changed_services = self._drop_facts(node_id) if is_new_boot else set()
         self._facts.put(node_id, new)
         indexed, only_adds = self._index_service(fact)
         self._changed_keys.add(fact.key)
-        self._note_tombstone(fact, now_s)
+        self._track_tombstone(fact, now_s)
         self._count(member)
-        self._record_change(touched | indexed, only_adds=only_adds and not touched)
+        self._record_change(
+            changed_services | indexed, only_adds=only_adds and not changed_services
+        )
         return MergeResult.TAKEN
 
     def drop_tombstones(self, before_s: float) -> None:
         """Forget the deletions that were merged before this time."""
-        for key in [key for key, at_s in self._tombstones.items() if at_s < before_s]:
+        for key in [key for key, at_s in self._tombstone_times_s.items() if at_s < before_s]:
             self._drop_tombstone(key)
 
     # ---- internals
@@ -427,7 +429,7 @@ class FactStore:
 
     _uncount = _count
 
-    def _services_on(self, node_id: NodeId) -> set[ServiceKey]:
+    def _services_published_by(self, node_id: NodeId) -> set[ServiceKey]:
         """Return the services that a node publishes."""
         services: set[ServiceKey] = set()
         for name in self.facts_of(node_id).facts:
@@ -438,14 +440,14 @@ class FactStore:
 
     def _drop_facts(self, node_id: NodeId) -> set[ServiceKey]:
         """Delete all facts of a node; return the services that it published."""
-        touched = self._services_on(node_id)
-        for service in touched:
-            self._publish(service, node_id, None)
+        changed_services = self._services_published_by(node_id)
+        for service in changed_services:
+            self._set_service_facts(service, node_id, None)
         for fact in self.facts_of(node_id).facts.values():
             self._changed_keys.add(fact.key)
-            self._tombstones.pop(fact.key, None)
+            self._tombstone_times_s.pop(fact.key, None)
         self._facts.drop(node_id)
-        return touched
+        return changed_services
 
     def _index_service(self, fact: Fact) -> tuple[set[ServiceKey], bool]:
         """Update the per-service index from a fact.
@@ -466,20 +468,23 @@ class FactStore:
         only_adds = (
             facts is not None
             and any(
-                self._is_ready_on(node_id, node_facts) for node_id, node_facts in published.items()
+                self._has_ready_endpoint_on(node_id, node_facts)
+                for node_id, node_facts in published.items()
             )
             and _keeps_ready_endpoints(published.get(fact.key.node_id), facts)
         )
-        self._publish(service, fact.key.node_id, facts)
+        self._set_service_facts(service, fact.key.node_id, facts)
         return {service}, only_adds
 
-    def _is_ready_on(self, node_id: NodeId, facts: ServiceFacts) -> bool:
+    def _has_ready_endpoint_on(self, node_id: NodeId, facts: ServiceFacts) -> bool:
         """Return whether a node is alive and has a ready endpoint; dead nodes' facts are kept."""
         member = self._members.get(node_id)
         is_alive = member is not None and member.state is MemberState.ALIVE
         return is_alive and any(is_ready(endpoint) for endpoint in facts.endpoints)
 
-    def _publish(self, service: ServiceKey, node_id: NodeId, facts: ServiceFacts | None) -> None:
+    def _set_service_facts(
+        self, service: ServiceKey, node_id: NodeId, facts: ServiceFacts | None
+    ) -> None:
         published = dict(self._services.get(service) or {})
         published.pop(node_id, None)
         if facts is not None:
@@ -489,19 +494,19 @@ class FactStore:
         else:
             self._services.drop(service)
 
-    def _note_tombstone(self, fact: Fact, now_s: float) -> None:
-        self._tombstones.pop(fact.key, None)
+    def _track_tombstone(self, fact: Fact, now_s: float) -> None:
+        self._tombstone_times_s.pop(fact.key, None)
         if fact.value is not None:
             return
-        self._tombstones[fact.key] = now_s
+        self._tombstone_times_s[fact.key] = now_s
         facts = self.facts_of(fact.key.node_id)
         if len(facts.facts) - facts.living > TOMBSTONES_MAX:
-            node_keys = (key for key in self._tombstones if key.node_id == fact.key.node_id)
+            node_keys = (key for key in self._tombstone_times_s if key.node_id == fact.key.node_id)
             self._drop_tombstone(next(node_keys))
 
     def _drop_tombstone(self, key: FactKey) -> None:
         """Forget one deletion; no digest has it, so none changes."""
-        del self._tombstones[key]
+        del self._tombstone_times_s[key]
         known = self.facts_of(key.node_id)
         facts = {name: fact for name, fact in known.facts.items() if name != key.name}
         new = NodeFacts(known.life, facts, known.digest, known.size_bytes, known.living)
@@ -513,10 +518,10 @@ class FactStore:
         self._sequence += 1
         self._view = None
         if services:
-            change = _Change(self._sequence, frozenset(services), only_adds)
+            change = _ViewChange(self._sequence, frozenset(services), only_adds)
             self._history = (*self._history, change)
         if len(self._history) > HISTORY_CHANGES_MAX:
-            self._complete_from = self._history[0].sequence
+            self._history_start_sequence = self._history[0].sequence
             self._history = self._history[1:]
 
 
@@ -524,8 +529,8 @@ def _keeps_ready_endpoints(before: ServiceFacts | None, after: ServiceFacts) -> 
     """Return whether an update keeps the service's settings and all its ready endpoints."""
     if before is None:
         return True
-    of_service = dataclasses.replace(before, endpoints=after.endpoints)
-    return of_service == after and only_adds(before.endpoints, after.endpoints)
+    with_new_endpoints = dataclasses.replace(before, endpoints=after.endpoints)
+    return with_new_endpoints == after and only_adds(before.endpoints, after.endpoints)
 
 
 def _is_within_limits(fact: Fact) -> bool:
@@ -537,14 +542,14 @@ def _is_within_limits(fact: Fact) -> bool:
 
 def _with_fact(known: NodeFacts, old: Fact | None, new: Fact) -> NodeFacts:
     """Return `known` with `new` in the place of `old`, sums included."""
-    digest, size_bytes, living = known.digest, known.size_bytes, known.living
+    digest, size_bytes, live_count = known.digest, known.size_bytes, known.living
     if old is not None and old.value is not None:
         digest ^= fact_hash(old)
         size_bytes -= fact_bytes(old.key.name, old.value)
-        living -= 1
+        live_count -= 1
     if new.value is not None:
         digest ^= fact_hash(new)
         size_bytes += fact_bytes(new.key.name, new.value)
-        living += 1
+        live_count += 1
     facts = {**known.facts, new.key.name: new}
-    return NodeFacts(new.version.life, facts, digest, size_bytes, living)
+    return NodeFacts(new.version.life, facts, digest, size_bytes, live_count)

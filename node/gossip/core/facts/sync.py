@@ -81,7 +81,7 @@ CHUNK_BYTES: Final = 65_536  # a chunk of a pull ends with the node that fills i
 
 
 @dataclass(slots=True)
-class _Pull:
+class _PullProgress:
     """A pull under way."""
 
     stream_id: int
@@ -93,14 +93,14 @@ class AntiEntropy:
     """Decides when one core syncs with a peer, and answers the steps of syncs."""
 
     def __init__(self, out: Outbox, rng: Rng) -> None:
-        self._out = out
+        self._outbox = out
         self._parameters = out.parameters
         self._store = out.store
         self._rng = rng
-        self._counts = out.counts
-        self._agreed_at_s = self._synced_at_s = float("-inf")
-        self._pull: _Pull | None = None
-        self._stream_id = 0
+        self._counters = out.counts
+        self._digests_matched_at_s = self._last_sync_at_s = float("-inf")
+        self._active_pull: _PullProgress | None = None
+        self._last_stream_id = 0
 
     def compare(self, digest: int, source: Address, now_s: float, *, is_back: bool) -> None:
         """Begin a sync when a peer's digest has differed for a while, and not too often.
@@ -108,16 +108,18 @@ class AntiEntropy:
         `is_back`: the peer was away until now, so the difference is old.
         """
         if digest == self._store.digest:
-            self._agreed_at_s = now_s
+            self._digests_matched_at_s = now_s
             return
-        is_lasting = is_back or now_s - self._agreed_at_s > self._parameters.sync_after_s
+        is_persistent = (
+            is_back or now_s - self._digests_matched_at_s > self._parameters.sync_after_s
+        )
         period_s = self._parameters.sync_period_s
-        if len(self._out.queue) and not is_back:  # news is on its way: most of it will arrive
+        if len(self._outbox.queue) and not is_back:  # news is on its way: most of it will arrive
             period_s = max(period_s, self._parameters.sync_busy_s)
-        if is_lasting and now_s - self._synced_at_s >= period_s:
-            self._synced_at_s = now_s
-            self._counts.syncs += 1
-            self._out.send(source, SyncBuckets(tuple(self._store.bucket_digests)))
+        if is_persistent and now_s - self._last_sync_at_s >= period_s:
+            self._last_sync_at_s = now_s
+            self._counters.syncs += 1
+            self._outbox.send(source, SyncBuckets(tuple(self._store.bucket_digests)))
 
     def on_message(self, message: SyncBuckets | SyncMembers | SyncFacts, source: Address) -> None:
         """Answer one step of a sync."""
@@ -125,67 +127,67 @@ class AntiEntropy:
             case SyncBuckets():
                 first = self._rng.randrange(BUCKETS)
                 lists = answer_buckets(self._store, message, first)
-                self._reply(source, Reply(messages=list(islice(lists, REPLY_DATAGRAMS_MAX))))
+                self._send_reply(source, Reply(messages=list(islice(lists, REPLY_DATAGRAMS_MAX))))
             case SyncMembers():
-                self._reply(source, answer_members(self._store, message))
+                self._send_reply(source, answer_members(self._store, message))
             case SyncFacts():
-                self._reply(source, answer_facts(self._store, message))
+                self._send_reply(source, answer_facts(self._store, message))
 
-    def _reply(self, to: Address, reply: Reply) -> None:
+    def _send_reply(self, to: Address, reply: Reply) -> None:
         """Send a reply, or as much of it as one datagram may cause."""
         groups: list[list[bytes]] = []
         if sum(map(len, reply.items)) > PULL_THRESHOLD_BYTES:
-            self._out.send(to, PullRequired())
+            self._outbox.send(to, PullRequired())
         else:
-            groups = list(pack_items(reply.items, self._out.payload_bytes_max()))
+            groups = list(pack_items(reply.items, self._outbox.payload_bytes_max()))
         for group in groups[:REPLY_DATAGRAMS_MAX]:
-            self._out.send(to, Gossip(), group)
+            self._outbox.send(to, Gossip(), group)
         messages: list[Message] = reply.messages[: REPLY_DATAGRAMS_MAX - len(groups)]
         for message in messages:
-            self._out.send(to, message)
+            self._outbox.send(to, message)
         for node_id in reply.doubted[:RECHECK_PINGS_MAX]:
             member = self._store.member(node_id)
             if member is not None:
-                self._out.send_to_member(member, Ping(self._out.next_sequence(), node_id))
+                self._outbox.send_to_member(member, Ping(self._outbox.next_sequence(), node_id))
 
     # ---- streams
 
     def pull(self, source: Address, now_s: float) -> None:
         """Start pulling all missing state, unless a pull is in progress."""
-        if self._pull is None:
-            self._counts.pulls += 1
-            self._ask(_Pull(0, source), None, now_s)
+        if self._active_pull is None:
+            self._counters.pulls += 1
+            self._request_pull_chunk(_PullProgress(0, source), None, now_s)
 
     def on_pull_timeout(self) -> None:
         """Give up a pull; the next digest that differs starts another."""
-        self._pull = None
+        self._active_pull = None
 
     def answer(self, stream_id: int, message: Pull) -> None:
         """Answer a peer's pull with one chunk."""
         answer, items = answer_pull(self._store, message)
-        self._out.answer(stream_id, answer, items)
+        self._outbox.answer(stream_id, answer, items)
 
     def on_answer(self, stream_id: int, answer: PullResponse, now_s: float) -> None:
         """Ask for the next chunk after one has arrived."""
-        pull = self._pull
+        pull = self._active_pull
         if pull is None or pull.stream_id != stream_id:
             return
-        self._pull = None
-        self._out.timers.disarm(PULL)
+        self._active_pull = None
+        self._outbox.timers.disarm(PULL)
         if answer.until is not None and pull.chunks < CHUNKS_MAX:
-            self._ask(pull, answer.until, now_s)
+            self._request_pull_chunk(pull, answer.until, now_s)
 
     def is_awaited(self, stream_id: int) -> bool:
         """Return whether an answer with this id was asked for."""
-        return self._pull is not None and self._pull.stream_id == stream_id
+        return self._active_pull is not None and self._active_pull.stream_id == stream_id
 
-    def _ask(self, pull: _Pull, after: NodeId | None, now_s: float) -> None:
-        self._stream_id += 1
-        self._pull = _Pull(self._stream_id, pull.source, pull.chunks + 1)
-        data = self._out.compose(pull_entries(self._store, after))
+    def _request_pull_chunk(self, pull: _PullProgress, after: NodeId | None, now_s: float) -> None:
+        self._last_stream_id += 1
+        self._active_pull = _PullProgress(self._last_stream_id, pull.source, pull.chunks + 1)
+        data = self._outbox.compose(pull_entries(self._store, after))
         timeout_s = self._parameters.pull_timeout_s
-        self._out.add(OpenStream(pull.source, self._stream_id, data, timeout_s))
-        self._out.arm(PULL, "", now_s + timeout_s)
+        self._outbox.add(OpenStream(pull.source, self._last_stream_id, data, timeout_s))
+        self._outbox.arm(PULL, "", now_s + timeout_s)
 
 
 # ---- computing the peer's missing state: pure functions of the store
@@ -214,7 +216,7 @@ def answer_buckets(store: FactStore, message: SyncBuckets, first: int) -> Iterat
     for step in range(BUCKETS):
         bucket = (first + step) % BUCKETS
         if message.digests[bucket] != store.bucket_digests[bucket]:
-            yield from _member_lists(store, bucket, by_bucket.get(bucket, []))
+            yield from _build_member_lists(store, bucket, by_bucket.get(bucket, []))
 
 
 def answer_members(store: FactStore, message: SyncMembers) -> Reply:
@@ -264,7 +266,9 @@ def answer_facts(store: FactStore, message: SyncFacts) -> Reply:
             for key, fact in ((name_hash(name), fact) for name, fact in facts.facts.items())
             if part.low <= key <= part.high
         }
-        living = {key: fact.version.version for key, fact in ours.items() if fact.value is not None}
+        live_versions = {
+            key: fact.version.version for key, fact in ours.items() if fact.value is not None
+        }
         if part.life <= facts.life:
             for key, fact in sorted(ours.items()):
                 version = theirs.get(key)
@@ -273,8 +277,8 @@ def answer_facts(store: FactStore, message: SyncFacts) -> Reply:
                 )
                 if is_lacking:
                     reply.items += fragment_fact(fact)
-        if not message.is_answer and (part.life > facts.life or living != theirs):
-            entries = sorted(living.items())
+        if not message.is_answer and (part.life > facts.life or live_versions != theirs):
+            entries = sorted(live_versions.items())
             local_ranges = _split_ranges(
                 part.node_id, max(1, facts.life), entries, part.low, part.high
             )
@@ -285,7 +289,9 @@ def answer_facts(store: FactStore, message: SyncFacts) -> Reply:
 def pull_entries(store: FactStore, after: NodeId | None) -> Pull:
     """Return the request for everything that we lack of the members above `after`."""
     present = [m for m in _list_present_members(store) if after is None or m.node_id > after]
-    return Pull(after, tuple(_make_entry(store, member) for member in present[:PULL_ENTRIES_MAX]))
+    return Pull(
+        after, tuple(_make_member_entry(store, member) for member in present[:PULL_ENTRIES_MAX])
+    )
 
 
 def answer_pull(store: FactStore, message: Pull) -> tuple[PullResponse, list[bytes]]:
@@ -322,7 +328,7 @@ def _make_gone_rumour(known: Member) -> Rumour:
 def fact_lists(store: FactStore, node_ids: Sequence[NodeId]) -> Iterator[SyncFacts]:
     """Yield lists of our facts of some members, several members to a datagram where they fit."""
     ranges: list[FactRange] = []
-    room_bytes = LIST_CAPACITY_BYTES
+    remaining_bytes = LIST_CAPACITY_BYTES
     for node_id in node_ids:
         member = store.member(node_id)
         assert member is not None, "lists are made of members"
@@ -334,11 +340,11 @@ def fact_lists(store: FactStore, node_ids: Sequence[NodeId]) -> Iterator[SyncFac
         )
         for part in _split_ranges(node_id, facts.life or member.life, entries, 0, HASH_MAX):
             size = RANGE_BYTES + FACT_ENTRY_BYTES_MAX * len(part.entries)
-            if size > room_bytes and ranges:
+            if size > remaining_bytes and ranges:
                 yield SyncFacts(tuple(ranges), is_answer=False)
-                ranges, room_bytes = [], LIST_CAPACITY_BYTES
+                ranges, remaining_bytes = [], LIST_CAPACITY_BYTES
             ranges.append(part)
-            room_bytes -= size
+            remaining_bytes -= size
     if ranges:
         yield SyncFacts(tuple(ranges), is_answer=False)
 
@@ -348,19 +354,21 @@ def _list_present_members(store: FactStore) -> list[Member]:
     return [member for member in members if member is not None and is_present(member)]
 
 
-def _make_entry(store: FactStore, member: Member) -> MemberEntry:
+def _make_member_entry(store: FactStore, member: Member) -> MemberEntry:
     digest = store.facts_of(member.node_id).digest
     return MemberEntry(member.node_id, member.life, member.incarnation, digest)
 
 
-def _member_lists(store: FactStore, bucket: int, members: list[Member]) -> Iterator[SyncMembers]:
+def _build_member_lists(
+    store: FactStore, bucket: int, members: list[Member]
+) -> Iterator[SyncMembers]:
     """Yield lists that together cover the bucket, also when it is empty."""
     after: NodeId | None = None
     for start in range(0, max(1, len(members)), MEMBERS_PER_LIST_MAX):
         part = members[start : start + MEMBERS_PER_LIST_MAX]
         is_last = start + MEMBERS_PER_LIST_MAX >= len(members)
         until = None if is_last else part[-1].node_id
-        entries = tuple(_make_entry(store, member) for member in part)
+        entries = tuple(_make_member_entry(store, member) for member in part)
         yield SyncMembers(bucket, after, until, entries, is_answer=False)
         after = until
 
@@ -374,7 +382,7 @@ def _list_members_in_range(
         part = ours[start : start + MEMBERS_PER_LIST_MAX]
         is_last = start + MEMBERS_PER_LIST_MAX >= len(ours)
         until = message.until if is_last else part[-1].node_id
-        entries = tuple(_make_entry(store, member) for member in part)
+        entries = tuple(_make_member_entry(store, member) for member in part)
         yield SyncMembers(message.bucket, after, until, entries, is_answer=True)
         after = until
 

@@ -33,7 +33,7 @@ class Contact:
     streamed: int = 0
 
     def note_answer(self, rtt_s: float, now_s: float) -> None:
-        """Note the answer to a probe."""
+        """Record the ack of a probe."""
         self.last_s = now_s
         self.missed = self.streamed = 0
         if self.rtt_s is None:
@@ -47,22 +47,22 @@ class Contacts:
     """The contacts of all members that are known."""
 
     def __init__(self) -> None:
-        self._contacts: dict[NodeId, Contact] = {}
-        self._all = Contact()  # of all together, for members that were not measured yet
+        self._stats_by_node: dict[NodeId, Contact] = {}
+        self._aggregate_stats = Contact()  # of all together, for members that were not measured yet
 
     def __len__(self) -> int:
-        return len(self._contacts)
+        return len(self._stats_by_node)
 
     def of(self, node_id: NodeId) -> Contact:
         """Return a member's contact; the caller has to `forget` it with the member."""
-        contact = self._contacts.get(node_id)
+        contact = self._stats_by_node.get(node_id)
         if contact is None:
-            contact = self._contacts[node_id] = Contact()
+            contact = self._stats_by_node[node_id] = Contact()
         return contact
 
     def note_answer(self, node_id: NodeId, rtt_s: float, now_s: float) -> Contact:
-        """Note the answer to a probe; return the member's contact."""
-        self._all.note_answer(rtt_s, now_s)
+        """Record the ack of a probe; return the member's statistics."""
+        self._aggregate_stats.note_answer(rtt_s, now_s)
         contact = self.of(node_id)
         contact.note_answer(rtt_s, now_s)
         return contact
@@ -75,19 +75,19 @@ class Contacts:
         """
         contact, factor = self.of(node_id), 1
         if contact.rtt_s is None:
-            contact, factor = self._all, 2
+            contact, factor = self._aggregate_stats, 2
         if contact.rtt_s is None:
             return (low_s + high_s) / 2
-        usual_s = contact.rtt_s + RTT_VARIANCE_FACTOR * contact.variance_s
-        return max(low_s, min(high_s, factor * usual_s))
+        expected_s = contact.rtt_s + RTT_VARIANCE_FACTOR * contact.variance_s
+        return max(low_s, min(high_s, factor * expected_s))
 
     def items(self) -> list[tuple[NodeId, Contact]]:
         """Return all of them, by node id."""
-        return sorted(self._contacts.items())
+        return sorted(self._stats_by_node.items())
 
     def heard_within(self, node_id: NodeId, duration_s: float, now_s: float) -> bool:
         """Return whether something came directly from it in that time."""
-        contact = self._contacts.get(node_id)
+        contact = self._stats_by_node.get(node_id)
         return (
             contact is not None
             and contact.last_s is not None
@@ -96,4 +96,4 @@ class Contacts:
 
     def forget(self, node_id: NodeId) -> None:
         """Forget a member's statistics, after it was removed or restarted."""
-        self._contacts.pop(node_id, None)
+        self._stats_by_node.pop(node_id, None)

@@ -20,7 +20,7 @@ ECHO_INTERVAL_S: Final = 0.1
 # gets there, and adds less than one probe to a hundred.
 STEADY_ECHOES: Final = 10
 MISSED_ECHOES: Final = 2
-# After so many beats without a reply ICMP is taken to be filtered, and is tried only that seldom.
+# After this many misses ICMP is assumed to be filtered, and is retried only rarely.
 FILTERED_AFTER_ECHOES: Final = 10
 FILTERED_RETRY_ECHOES: Final = 300
 
@@ -41,24 +41,36 @@ class EchoMonitor:
     """Tracks the ICMP echo replies of one member's host."""
 
     def __init__(self, port: EchoPort) -> None:
-        self._port = port
-        self._watched: tuple[NodeId, int, str] | None = None
-        self._answered = 0  # beats in a row, before those that were missed
-        self._missed = 0
+        self._transport = port
+        self._monitored_member: tuple[NodeId, int, str] | None = None
+        self._consecutive_replies = 0  # before the current misses
+        self._consecutive_misses = 0
 
     def send_next_echo(self, neighbour: Member | None) -> NodeId | None:
         """Send the next echo request; return the neighbour if it has just fallen silent."""
         if neighbour is None:
-            self._watched = None
+            self._monitored_member = None
             return None
         watched = (neighbour.node_id, neighbour.life, neighbour.address)
-        if watched != self._watched:
-            self._watched, self._answered, self._missed = watched, 0, 0
-        elif self._port.has_answered(neighbour.address):
-            self._answered, self._missed = 1 if self._missed else self._answered + 1, 0
+        if watched != self._monitored_member:
+            self._monitored_member, self._consecutive_replies, self._consecutive_misses = (
+                watched,
+                0,
+                0,
+            )
+        elif self._transport.has_answered(neighbour.address):
+            self._consecutive_replies, self._consecutive_misses = (
+                1 if self._consecutive_misses else self._consecutive_replies + 1,
+                0,
+            )
         else:
-            self._missed += 1
-        if self._missed < FILTERED_AFTER_ECHOES or self._missed % FILTERED_RETRY_ECHOES == 0:
-            self._port.ask(neighbour.address)
-        is_silent = self._answered >= STEADY_ECHOES and self._missed == MISSED_ECHOES
+            self._consecutive_misses += 1
+        if (
+            self._consecutive_misses < FILTERED_AFTER_ECHOES
+            or self._consecutive_misses % FILTERED_RETRY_ECHOES == 0
+        ):
+            self._transport.ask(neighbour.address)
+        is_silent = (
+            self._consecutive_replies >= STEADY_ECHOES and self._consecutive_misses == MISSED_ECHOES
+        )
         return neighbour.node_id if is_silent else None

@@ -10,7 +10,7 @@ from dray.names import NodeId
 
 __all__ = ["Evidence", "Finding"]
 
-RECOVERY_REPORT_WINDOW_S: Final = 60.0  # for so long the return of a member is evidence as well
+RECOVERY_REPORT_WINDOW_S: Final = 60.0  # how long a member's recovery is reported as well
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,18 +40,18 @@ class Evidence:
     """The latest result for each probed member. Reports from other nodes never count."""
 
     def __init__(self) -> None:
-        self._findings: dict[NodeId, Finding] = {}
-        self.number = 0  # of changes, so far
+        self._results_by_node: dict[NodeId, Finding] = {}
+        self.number = 0
 
     def __len__(self) -> int:
-        return len(self._findings)
+        return len(self._results_by_node)
 
     def note(self, node_id: NodeId, life: int, reach: ReachKind, now_s: float) -> bool:
-        """Note a finding; return whether it differs from the one before."""
-        old = self._findings.get(node_id)
+        """Record a probe result; return whether it differs from the previous one."""
+        old = self._results_by_node.get(node_id)
         is_same = old is not None and (old.life, old.reach) == (life, reach)
         since_s = old.since_s if old is not None and is_same else now_s
-        self._findings[node_id] = Finding(life, reach, since_s, now_s)
+        self._results_by_node[node_id] = Finding(life, reach, since_s, now_s)
         was_fine = old is None or old.reach is ReachKind.ANSWERED
         if is_same or (was_fine and reach is ReachKind.ANSWERED):
             return False
@@ -60,9 +60,9 @@ class Evidence:
 
     def of(self, node_id: NodeId, life: int) -> Finding | None:
         """Return the result for one boot of a member, or None."""
-        finding = self._findings.get(node_id)
+        finding = self._results_by_node.get(node_id)
         return finding if finding is not None and finding.life == life else None
 
     def forget(self, node_id: NodeId) -> None:
         """Forget a member."""
-        self._findings.pop(node_id, None)
+        self._results_by_node.pop(node_id, None)

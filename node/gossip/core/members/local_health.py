@@ -22,10 +22,10 @@ class LocalHealth:
 
     def __init__(self, score_max: int, late_after_s: float) -> None:
         self._score_max = score_max
-        self._late_after_s = late_after_s
+        self._lag_threshold_s = late_after_s
         self._score = 0
-        self._no_judge_until_s = float("-inf")
-        self._worst: tuple[float, float] = (float("-inf"), 0.0)
+        self._verdicts_suspended_until_s = float("-inf")
+        self._worst_lag_sample: tuple[float, float] = (float("-inf"), 0.0)
         self.late = 0
 
     @property
@@ -39,28 +39,31 @@ class LocalHealth:
 
     def note_lateness(self, lateness_s: float, now_s: float) -> bool:
         """Record event loop lag; return whether it is large enough to suspend verdicts."""
-        if lateness_s <= self._late_after_s:
+        if lateness_s <= self._lag_threshold_s:
             return False
         self.late += 1
         # One standstill makes many timers late.
         if self.may_judge(now_s) and self._score < LATE_SCORE_MAX:
             self.add(1)
-        self._no_judge_until_s = max(
-            self._no_judge_until_s, now_s + min(lateness_s, PAUSE_THRESHOLD_S)
+        self._verdicts_suspended_until_s = max(
+            self._verdicts_suspended_until_s, now_s + min(lateness_s, PAUSE_THRESHOLD_S)
         )
-        if now_s - self._worst[0] > LAG_REPORT_WINDOW_S or lateness_s > self._worst[1]:
-            self._worst = (now_s, lateness_s)
+        if (
+            now_s - self._worst_lag_sample[0] > LAG_REPORT_WINDOW_S
+            or lateness_s > self._worst_lag_sample[1]
+        ):
+            self._worst_lag_sample = (now_s, lateness_s)
         return True
 
     def may_judge(self, now_s: float) -> bool:
         """Return whether verdicts are allowed, that is, not suspended after loop lag."""
-        return now_s >= self._no_judge_until_s
+        return now_s >= self._verdicts_suspended_until_s
 
     def suspension_left_s(self, now_s: float) -> float:
         """Return how long verdicts are still suspended."""
-        return max(0.0, self._no_judge_until_s - now_s)
+        return max(0.0, self._verdicts_suspended_until_s - now_s)
 
     def lateness_s(self, now_s: float) -> float:
         """Return the greatest lateness of the last half minute."""
-        at_s, lateness_s = self._worst
+        at_s, lateness_s = self._worst_lag_sample
         return lateness_s if now_s - at_s <= LAG_REPORT_WINDOW_S else 0.0

@@ -44,7 +44,7 @@ NACK_TIMEOUT_FACTOR: Final = 1.2  # of the asker's least timeout: in time for it
 
 
 @dataclass(slots=True)
-class _Probe:
+class _PendingProbe:
     """A probe under way."""
 
     sequence: int
@@ -59,7 +59,7 @@ class _Probe:
 
 
 @dataclass(frozen=True, slots=True)
-class _Relay:
+class _RelayedPing:
     """A ping sent on behalf of another node."""
 
     asker: Address
@@ -78,111 +78,117 @@ class Prober:
         awareness: LocalHealth,
         suspicions: Suspicions,
     ) -> None:
-        self._out = out
+        self._outbox = out
         self._parameters = out.parameters
         self._store = out.store
         self._roster = out.roster
         self._contacts = contacts
-        self._evidence = evidence
-        self._awareness = awareness
+        self._probe_results = evidence
+        self._local_health = awareness
         self._suspicions = suspicions
-        self._counts = out.counts
-        self._probes: dict[NodeId, _Probe] = {}
-        self._relays: dict[int, _Relay] = {}  # oldest first
-        self._indirect_only: set[NodeId] = set()  # reached through helpers only
-        self._turn = 0
-        self._clock_ahead_s = 0.0  # of `now_s`
+        self._counters = out.counts
+        self._pending_probes: dict[NodeId, _PendingProbe] = {}
+        self._relayed_pings: dict[int, _RelayedPing] = {}  # oldest first
+        self._indirectly_reachable_nodes: set[NodeId] = set()  # reached through helpers only
+        self._probe_round = 0
+        self._wall_clock_offset_s = 0.0  # of `now_s`
         self.next_at_s = 0.0  # when the next period begins
 
     def sizes(self) -> dict[str, tuple[int, int]]:
         """Return how large each part is, and how large it may become."""
         return {
-            "probes": (len(self._probes), PROBES_MAX),
-            "relays": (len(self._relays), RELAYS_MAX),
-            "doubted": (len(self._indirect_only), PROBES_MAX),
+            "probes": (len(self._pending_probes), PROBES_MAX),
+            "relays": (len(self._relayed_pings), RELAYS_MAX),
+            "doubted": (len(self._indirectly_reachable_nodes), PROBES_MAX),
         }
 
     # ---- own probes
 
     def read_clock(self, unix_s: float, now_s: float) -> None:
         """Note the time of day; the next turn is computed from it."""
-        self._clock_ahead_s = unix_s - now_s
+        self._wall_clock_offset_s = unix_s - now_s
 
     def begin(self, now_s: float, wait_s: float = 0.0) -> None:
         """Arm this node's first turn after some seconds."""
-        shared_s = now_s + self._clock_ahead_s + wait_s
-        me, others = self._out.identity.node_id, self._roster.present
-        place, period_s = self._roster.place(me), self._parameters.probe_period_s
-        begins_s, self._turn = next_turn(shared_s, place, others + 1, period_s)
-        self.next_at_s = begins_s - self._clock_ahead_s
-        self._out.arm(PROBE, "", self.next_at_s)
+        wall_clock_s = now_s + self._wall_clock_offset_s + wait_s
+        own_id, others = self._outbox.identity.node_id, self._roster.present
+        ring_index, period_s = self._roster.place(own_id), self._parameters.probe_period_s
+        begins_s, self._probe_round = next_turn(wall_clock_s, ring_index, others + 1, period_s)
+        self.next_at_s = begins_s - self._wall_clock_offset_s
+        self._outbox.arm(PROBE, "", self.next_at_s)
 
     def on_period(self, now_s: float) -> None:
         """Probe the members that this node has to probe in this period."""
         # Where one member has died, others may have, too.
         count = min(1 + self._suspicions.suspects, self._parameters.parallel_probes)
-        steps = targets(self._turn, self._roster.present, count)
+        steps = targets(self._probe_round, self._roster.present, count)
         # Half a period, as the place on the ring may have changed, or the clock.
         self.begin(now_s, self._parameters.probe_period_s / 2)
-        for member in self._roster.at_steps(self._out.identity.node_id, steps):
-            if member.node_id not in self._probes:
-                self._probe(member, now_s)
-        for node_id in sorted(self._indirect_only):
-            doubted = self._store.member(node_id)
-            if doubted is None or doubted.state is not MemberState.ALIVE:
-                self._indirect_only.discard(node_id)
-            elif node_id not in self._probes:
-                self._probe(doubted, now_s)
+        for member in self._roster.at_steps(self._outbox.identity.node_id, steps):
+            if member.node_id not in self._pending_probes:
+                self._start_probe(member, now_s)
+        for node_id in sorted(self._indirectly_reachable_nodes):
+            watched_member = self._store.member(node_id)
+            if watched_member is None or watched_member.state is not MemberState.ALIVE:
+                self._indirectly_reachable_nodes.discard(node_id)
+            elif node_id not in self._pending_probes:
+                self._start_probe(watched_member, now_s)
 
     def probe_now(self, node_id: NodeId, now_s: float) -> None:
         """Probe a live member immediately, outside the regular schedule."""
         member = self._store.member(node_id)
         if member is None or member.state is not MemberState.ALIVE:
             return
-        if node_id != self._out.identity.node_id and node_id not in self._probes:
-            self._counts.hastened += 1
-            self._probe(member, now_s, is_hastened=True)
+        if node_id != self._outbox.identity.node_id and node_id not in self._pending_probes:
+            self._counters.hastened += 1
+            self._start_probe(member, now_s, is_hastened=True)
 
-    def _probe(self, member: Member, now_s: float, *, is_hastened: bool = False) -> None:
-        if len(self._probes) >= PROBES_MAX:
+    def _start_probe(self, member: Member, now_s: float, *, is_hastened: bool = False) -> None:
+        if len(self._pending_probes) >= PROBES_MAX:
             return
         parameters = self._parameters
         timeout_s = self._contacts.timeout_s(
             member.node_id, parameters.probe_timeout_min_s, parameters.probe_timeout_max_s
         )
-        timeout_s *= self._awareness.scale
-        probe = _Probe(self._out.next_sequence(), member.life, now_s, timeout_s, is_hastened)
-        self._probes[member.node_id] = probe
-        self._counts.probes += 1
-        self._out.send_to_member(member, Ping(probe.sequence, member.node_id))
-        self._out.arm(ASK, member.node_id, now_s + timeout_s)
+        timeout_s *= self._local_health.scale
+        probe = _PendingProbe(
+            self._outbox.next_sequence(), member.life, now_s, timeout_s, is_hastened
+        )
+        self._pending_probes[member.node_id] = probe
+        self._counters.probes += 1
+        self._outbox.send_to_member(member, Ping(probe.sequence, member.node_id))
+        self._outbox.arm(ASK, member.node_id, now_s + timeout_s)
 
     def on_probe_timeout(self, node_id: NodeId, now_s: float) -> None:
         """Ping again, ask helpers and connect by TCP: there was no answer in the usual time."""
-        probe = self._probes.get(node_id)
+        probe = self._pending_probes.get(node_id)
         member = self._store.member(node_id)
         if probe is None or member is None:
-            self._probes.pop(node_id, None)
+            self._pending_probes.pop(node_id, None)
             return
         parameters = self._parameters
         ping = Ping(probe.sequence, node_id)
-        self._out.send_to_member(member, ping)
-        where = address_of(member)
+        self._outbox.send_to_member(member, ping)
+        target_address = address_of(member)
         for helper in self._roster.sample(parameters.helpers, but=node_id):
             probe.asked += helper.state is MemberState.ALIVE
-            self._out.send_to_member(helper, PingRequest(probe.sequence, node_id, where))
-        data = self._out.compose_to_member(member, ping)
-        self._out.add(StartTcpProbe(node_id, where, parameters.reach_timeout_s, data))
-        left_s = probe.timeout_s * (parameters.verdict_factor - 1)
-        self._out.arm(VERDICT, node_id, now_s + left_s)
+            self._outbox.send_to_member(
+                helper, PingRequest(probe.sequence, node_id, target_address)
+            )
+        data = self._outbox.compose_to_member(member, ping)
+        self._outbox.add(StartTcpProbe(node_id, target_address, parameters.reach_timeout_s, data))
+        remaining_s = probe.timeout_s * (parameters.verdict_factor - 1)
+        self._outbox.arm(VERDICT, node_id, now_s + remaining_s)
 
     def on_verdict(self, node_id: NodeId, now_s: float) -> None:
         """End a probe that was not answered directly, once this node may judge."""
-        if node_id in self._probes and not self._awareness.may_judge(now_s):
-            wait_s = self._awareness.suspension_left_s(now_s) + self._parameters.last_chance_gap_s
-            self._out.arm(VERDICT, node_id, now_s + wait_s)
+        if node_id in self._pending_probes and not self._local_health.may_judge(now_s):
+            wait_s = (
+                self._local_health.suspension_left_s(now_s) + self._parameters.last_chance_gap_s
+            )
+            self._outbox.arm(VERDICT, node_id, now_s + wait_s)
             return
-        probe = self._probes.pop(node_id, None)
+        probe = self._pending_probes.pop(node_id, None)
         member = self._store.member(node_id)
         if probe is None or member is None or member.life != probe.life:
             return
@@ -192,29 +198,32 @@ class Prober:
             if not contact.streamed and probe.reach in (None, ReachKind.SILENT):
                 self._watch_indirect_only(member, contact.missed, now_s)
             return
-        self._counts.unanswered += 1
+        self._counters.unanswered += 1
         if probe.is_hastened and probe.asked and not probe.nacks:
             return  # all are silent: it is rather this node that is cut off
         if not probe.nacks:  # one nack proves that this node can send and receive
-            self._awareness.add(probe.asked)
+            self._local_health.add(probe.asked)
         self._suspicions.start_suspicion(member, probe.reach, now_s)
 
     def _watch_indirect_only(self, member: Member, missed: int, now_s: float) -> None:
         """Probe a member that only others reach in each period, if this node is its witness."""
         _, is_witness = self._suspicions.witnesses(member.node_id)
         if not is_witness:
-            self._indirect_only.discard(member.node_id)
-        elif member.node_id in self._indirect_only or len(self._indirect_only) < PROBES_MAX:
-            self._indirect_only.add(member.node_id)
+            self._indirectly_reachable_nodes.discard(member.node_id)
+        elif (
+            member.node_id in self._indirectly_reachable_nodes
+            or len(self._indirectly_reachable_nodes) < PROBES_MAX
+        ):
+            self._indirectly_reachable_nodes.add(member.node_id)
             if missed >= DIRECT_FAILURES_MIN:
                 self._suspicions.note(member, ReachKind.SILENT, now_s)
 
     def drop_all(self) -> None:
         """Cancel all probes: this node was paused and may have missed responses."""
-        for node_id in self._probes:
-            self._out.timers.disarm(ASK, node_id)
-            self._out.timers.disarm(VERDICT, node_id)
-        self._probes.clear()
+        for node_id in self._pending_probes:
+            self._outbox.timers.disarm(ASK, node_id)
+            self._outbox.timers.disarm(VERDICT, node_id)
+        self._pending_probes.clear()
 
     # ---- answers
 
@@ -223,7 +232,7 @@ class Prober:
         if ack.about is not None:
             self._on_indirect_ack(ack, ack.about, now_s)
             return
-        probe = self._probes.get(sender.node_id)
+        probe = self._pending_probes.get(sender.node_id)
         if probe is None or probe.sequence != ack.sequence:
             if not is_streamed:
                 self._relay_ack(ack, sender)
@@ -233,14 +242,14 @@ class Prober:
             contact.streamed += 1
             probe.is_confirmed_alive = True
             return
-        del self._probes[sender.node_id]
-        self._indirect_only.discard(sender.node_id)
-        self._out.timers.disarm(ASK, sender.node_id)
-        self._out.timers.disarm(VERDICT, sender.node_id)
+        del self._pending_probes[sender.node_id]
+        self._indirectly_reachable_nodes.discard(sender.node_id)
+        self._outbox.timers.disarm(ASK, sender.node_id)
+        self._outbox.timers.disarm(VERDICT, sender.node_id)
         self._contacts.note_answer(sender.node_id, now_s - probe.sent_at_s, now_s)
-        self._awareness.add(-1)
-        if self._evidence.note(sender.node_id, sender.life, ReachKind.ANSWERED, now_s):
-            self._out.add(EvidenceChanged(self._evidence.number))
+        self._local_health.add(-1)
+        if self._probe_results.note(sender.node_id, sender.life, ReachKind.ANSWERED, now_s):
+            self._outbox.add(EvidenceChanged(self._probe_results.number))
         known = self._store.member(sender.node_id)
         assert known is not None, "who has just been heard is a member"
         self._store.put_member(
@@ -251,27 +260,27 @@ class Prober:
 
     def on_nack(self, nack: Nack) -> None:
         """Record that a helper is alive but got no response from the target."""
-        for probe in self._probes.values():
+        for probe in self._pending_probes.values():
             if probe.sequence == nack.sequence:
                 probe.nacks += 1
 
     def on_not_me(self, message: WrongTarget, source: Address) -> None:
         """Note that a target's address belongs to another node now: the target is gone."""
-        for node_id, probe in self._probes.items():
+        for node_id, probe in self._pending_probes.items():
             member = self._store.member(node_id)
-            is_meant = probe.sequence == message.sequence
-            if is_meant and member is not None and address_of(member) == source:
+            is_same_probe = probe.sequence == message.sequence
+            if is_same_probe and member is not None and address_of(member) == source:
                 probe.reach = ReachKind.REFUSED
 
     def on_tcp_probe_result(self, node_id: NodeId, reach: ReachKind) -> None:
         """Record the result of a TCP connect probe."""
-        probe = self._probes.get(node_id)
+        probe = self._pending_probes.get(node_id)
         if probe is not None and reach is not ReachKind.ANSWERED:
             probe.reach = reach
 
     def _on_indirect_ack(self, ack: Ack, about: NodeId, now_s: float) -> None:
         self._suspicions.on_indirect_ack(about, ack.life, now_s)
-        probe = self._probes.get(about)
+        probe = self._pending_probes.get(about)
         known = self._store.member(about)
         if probe is None or probe.sequence != ack.sequence or known is None:
             return
@@ -286,30 +295,30 @@ class Prober:
 
     def on_request(self, request: PingRequest, source: Address, now_s: float) -> None:
         """Ping a member for a peer."""
-        if len(self._relays) >= RELAYS_MAX:
-            oldest = next(iter(self._relays))
-            del self._relays[oldest]
-            self._out.timers.disarm(NACK, str(oldest))
-        sequence = self._out.next_sequence()
-        self._relays[sequence] = _Relay(source, request.sequence, request.target)
-        self._out.send(request.address, Ping(sequence, request.target))
+        if len(self._relayed_pings) >= RELAYS_MAX:
+            oldest = next(iter(self._relayed_pings))
+            del self._relayed_pings[oldest]
+            self._outbox.timers.disarm(NACK, str(oldest))
+        sequence = self._outbox.next_sequence()
+        self._relayed_pings[sequence] = _RelayedPing(source, request.sequence, request.target)
+        self._outbox.send(request.address, Ping(sequence, request.target))
         wait_s = NACK_TIMEOUT_FACTOR * self._parameters.probe_timeout_min_s
-        self._out.arm(NACK, str(sequence), now_s + wait_s)
+        self._outbox.arm(NACK, str(sequence), now_s + wait_s)
 
     def on_nack_due(self, key: str) -> None:
         """Tell the peer that asked that we are alive and the target has not answered."""
-        relay = self._relays.get(int(key))
+        relay = self._relayed_pings.get(int(key))
         if relay is not None:
-            self._out.send(relay.asker, Nack(relay.sequence))
+            self._outbox.send(relay.asker, Nack(relay.sequence))
 
     def _relay_ack(self, ack: Ack, sender: Member) -> None:
-        relay = self._relays.get(ack.sequence)
+        relay = self._relayed_pings.get(ack.sequence)
         if relay is None or relay.target != sender.node_id:
             return
-        del self._relays[ack.sequence]
-        self._out.timers.disarm(NACK, str(ack.sequence))
+        del self._relayed_pings[ack.sequence]
+        self._outbox.timers.disarm(NACK, str(ack.sequence))
         answer = Ack(relay.sequence, sender.node_id, sender.life, sender.incarnation)
-        self._out.send(relay.asker, answer)
+        self._outbox.send(relay.asker, answer)
 
 
 def next_turn(shared_s: float, place: int, count: int, period_s: float) -> tuple[float, int]:

@@ -44,38 +44,42 @@ class Roster:
     def __init__(self, store: FactStore, rng: Rng) -> None:
         self._store = store
         self._rng = rng
-        self._present: list[NodeId] = []  # alive, suspect or stalled; sorted
-        self._gone_at_s: dict[NodeId, float] = {}  # dead and left, oldest first
-        self._addresses: dict[tuple[str, int], int] = {}  # of those present: how many have it
-        self._forgotten: list[NodeId] = []
+        self._present_node_ids: list[NodeId] = []  # alive, suspect or stalled; sorted
+        self._departure_times_s: dict[NodeId, float] = {}  # dead and left, oldest first
+        self._present_count_by_address: dict[
+            tuple[str, int], int
+        ] = {}  # of those present: how many have it
+        self._forgotten_node_ids: list[NodeId] = []
 
     @property
     def present(self) -> int:
         """How many others are present."""
-        return len(self._present)
+        return len(self._present_node_ids)
 
     def sizes(self) -> dict[str, tuple[int, int]]:
         """Return how large each part is, and how large it may become."""
         return {
             "members": (len(self._store), MEMBERS_KNOWN_MAX),
-            "present": (len(self._present), MEMBERS_KNOWN_MAX),
-            "gone": (len(self._gone_at_s), MEMBERS_KNOWN_MAX),
+            "present": (len(self._present_node_ids), MEMBERS_KNOWN_MAX),
+            "gone": (len(self._departure_times_s), MEMBERS_KNOWN_MAX),
         }
 
     def place(self, me: NodeId) -> int:
         """Return this node's index on the ring of present members, which is sorted by id."""
-        return bisect_left(self._present, me)
+        return bisect_left(self._present_node_ids, me)
 
     def at_steps(self, me: NodeId, steps: list[int]) -> list[Member]:
         """Return those present so many steps after this node on the ring; 0 is the next one."""
         start = self.place(me)
-        chosen = (self._present[(start + step) % len(self._present)] for step in steps)
+        chosen = (
+            self._present_node_ids[(start + step) % len(self._present_node_ids)] for step in steps
+        )
         members = (self._store.member(node_id) for node_id in chosen)
         return [member for member in members if member is not None]
 
     def sample(self, count: int, but: NodeId | None = None) -> list[Member]:
         """Return up to `count` present members in random order, never `but`."""
-        chosen = sample(self._rng, self._present, count, but=but)
+        chosen = sample(self._rng, self._present_node_ids, count, but=but)
         members = (self._store.member(node_id) for node_id in chosen)
         return [member for member in members if member is not None]
 
@@ -93,15 +97,15 @@ class Roster:
 
     def random_dead(self) -> Member | None:
         """Return one of those that died without leaving, or None."""
-        members = (self._store.member(node_id) for node_id in sorted(self._gone_at_s))
+        members = (self._store.member(node_id) for node_id in sorted(self._departure_times_s))
         dead = [m for m in members if m is not None and m.state is MemberState.DEAD]
         return dead[self._rng.randrange(len(dead))] if dead else None
 
     def present_from(self, node_id: NodeId) -> Iterator[NodeId]:
         """Yield the other present members once, in the order of the ring that follows an id."""
-        at = bisect_left(self._present, node_id)
-        for step in range(len(self._present)):
-            member_id = self._present[(at + step) % len(self._present)]
+        index = bisect_left(self._present_node_ids, node_id)
+        for step in range(len(self._present_node_ids)):
+            member_id = self._present_node_ids[(index + step) % len(self._present_node_ids)]
             if member_id != node_id:
                 yield member_id
 
@@ -114,19 +118,19 @@ class Roster:
 
     def present_before(self, node_id: NodeId) -> Iterator[NodeId]:
         """Yield the other present members once, in the order of the ring that leads to an id."""
-        at = bisect_left(self._present, node_id)
-        for step in range(1, len(self._present) + 1):
-            member_id = self._present[(at - step) % len(self._present)]
+        index = bisect_left(self._present_node_ids, node_id)
+        for step in range(1, len(self._present_node_ids) + 1):
+            member_id = self._present_node_ids[(index - step) % len(self._present_node_ids)]
             if member_id != node_id:
                 yield member_id
 
     def is_address_present(self, address: Address) -> bool:
         """Return whether a present member has this address."""
-        return (address.host, address.port) in self._addresses
+        return (address.host, address.port) in self._present_count_by_address
 
     def take_forgotten(self) -> list[NodeId]:
         """Return the members that were forgotten since the last call."""
-        forgotten, self._forgotten = self._forgotten, []
+        forgotten, self._forgotten_node_ids = self._forgotten_node_ids, []
         return forgotten
 
     def expect(self, node_id: NodeId) -> None:
@@ -134,7 +138,7 @@ class Roster:
         if self._store.member(node_id) is None and len(self._store) < MEMBERS_KNOWN_MAX:
             member = Member(node_id, "", "", 0, 0, 0, MemberState.LEFT)
             self._store.put_member(member)
-            self._gone_at_s[node_id] = 0.0
+            self._departure_times_s[node_id] = 0.0
 
     def apply(self, rumour: Rumour, now_s: float, *, is_direct: bool) -> Change | None:
         """Apply a rumour about another member if it is news; return what it changed.
@@ -143,7 +147,7 @@ class Roster:
         """
         known = self._store.member(rumour.node_id)
         if known is None:
-            if rumour.address is None or not self._make_space():
+            if rumour.address is None or not self._ensure_member_capacity():
                 return None
             host, port = rumour.address.host, rumour.address.port
             after = Member(
@@ -166,52 +170,54 @@ class Roster:
 
     def adopt(self, me: NodeId) -> None:
         """Take over the members of the store, all of them present, as the others of `me`."""
-        assert not self._present, "nobody is known yet"
-        self._present = sorted(node_id for node_id in self._store if node_id != me)
-        for node_id in self._present:
+        assert not self._present_node_ids, "nobody is known yet"
+        self._present_node_ids = sorted(node_id for node_id in self._store if node_id != me)
+        for node_id in self._present_node_ids:
             member = self._store.member(node_id)
             assert member is not None, "the store has what it lists"
-            self._count_address((member.address, member.gossip_port), 1)
+            self._adjust_address_count((member.address, member.gossip_port), 1)
 
     def forget_gone(self, before_s: float) -> None:
         """Forget the members that went before this time, with all their facts."""
-        for node_id in [node_id for node_id, at_s in self._gone_at_s.items() if at_s < before_s]:
+        for node_id in [
+            node_id for node_id, at_s in self._departure_times_s.items() if at_s < before_s
+        ]:
             member = self._store.member(node_id)
             if member is not None and member.life < LIFE_MAX:  # a removal is permanent
-                self._forget(node_id)
+                self._forget_member(node_id)
 
     def _reindex(self, before: Member | None, after: Member, now_s: float) -> None:
         node_id = after.node_id
         for member, count in ((before, -1), (after, 1)):
             if member is not None and is_present(member):
-                self._count_address((member.address, member.gossip_port), count)
-        was_here = before is not None and is_present(before)
-        if is_present(after) and not was_here:
-            insort(self._present, node_id)
-            self._gone_at_s.pop(node_id, None)
+                self._adjust_address_count((member.address, member.gossip_port), count)
+        was_present = before is not None and is_present(before)
+        if is_present(after) and not was_present:
+            insort(self._present_node_ids, node_id)
+            self._departure_times_s.pop(node_id, None)
         elif not is_present(after):
-            if was_here:
-                del self._present[bisect_left(self._present, node_id)]
-            self._gone_at_s.setdefault(node_id, now_s)
+            if was_present:
+                del self._present_node_ids[bisect_left(self._present_node_ids, node_id)]
+            self._departure_times_s.setdefault(node_id, now_s)
 
-    def _count_address(self, address: tuple[str, int], count: int) -> None:
-        count += self._addresses.get(address, 0)
+    def _adjust_address_count(self, address: tuple[str, int], count: int) -> None:
+        count += self._present_count_by_address.get(address, 0)
         if count:
-            self._addresses[address] = count
+            self._present_count_by_address[address] = count
         else:
-            del self._addresses[address]
+            del self._present_count_by_address[address]
 
-    def _make_space(self) -> bool:
+    def _ensure_member_capacity(self) -> bool:
         """Return whether one more member can be present; if need be, forget one that is gone."""
-        if len(self._present) + 1 >= MEMBERS_MAX:
+        if len(self._present_node_ids) + 1 >= MEMBERS_MAX:
             return False
         if len(self._store) >= MEMBERS_KNOWN_MAX:
-            self._forget(next(iter(self._gone_at_s)))
+            self._forget_member(next(iter(self._departure_times_s)))
         return True
 
-    def _forget(self, node_id: NodeId) -> None:
-        del self._gone_at_s[node_id]
-        self._forgotten.append(node_id)
+    def _forget_member(self, node_id: NodeId) -> None:
+        del self._departure_times_s[node_id]
+        self._forgotten_node_ids.append(node_id)
         self._store.forget_member(node_id)
 
 
@@ -221,10 +227,10 @@ def sample(rng: Rng, items: Sequence[NodeId], count: int, *, but: NodeId | None)
     swapped: dict[int, int] = {}
     end = len(items)
     while end > 0 and len(chosen) < count:
-        at = rng.randrange(end)
+        index = rng.randrange(end)
         end -= 1
-        item = items[swapped.get(at, at)]
-        swapped[at] = swapped.get(end, end)
+        item = items[swapped.get(index, index)]
+        swapped[index] = swapped.get(end, end)
         if item != but:
             chosen.append(item)
     return chosen

@@ -39,7 +39,7 @@ GOSSIPED_STATES: Final = (
     MemberState.DEAD,
     MemberState.LEFT,
 )
-_RANK: Final = {state: rank for rank, state in enumerate(GOSSIPED_STATES)}
+_STATE_RANKS: Final = {state: rank for rank, state in enumerate(GOSSIPED_STATES)}
 _PRESENT_STATES: Final = frozenset((MemberState.ALIVE, MemberState.SUSPECT, MemberState.STALLED))
 
 
@@ -70,7 +70,7 @@ class Rumour:
 
 def precedence(about: Rumour | Member) -> tuple[int, int, int]:
     """Return the sort key of a claim about a member: the greater wins."""
-    return (about.life, about.incarnation, _RANK[about.state])
+    return (about.life, about.incarnation, _STATE_RANKS[about.state])
 
 
 def is_present(member: Member) -> bool:

@@ -44,7 +44,7 @@ VERIFY: Final = "verify"
 ACCUSERS_MAX: Final = 16  # counted of one suspicion
 TCP_RESULT_MAX_AGE_S: Final = 2.5  # how long a TCP probe result stands in for a missing one
 TCP_REPROBE_AFTER_S: Final = 1.0  # an older TCP probe result is refreshed
-SILENT_CHECKS: Final = 2  # of a stalled member's kernel, after which it counts as gone
+SILENT_CHECKS: Final = 2  # of a stalled member's host; then it is declared dead
 STALL_REPORT_INTERVAL_S: Final = (
     4.0  # interval at which a witness reports that a stalled member is heard
 )
@@ -103,21 +103,21 @@ class Suspicions:
         evidence: Evidence,
         awareness: LocalHealth,
     ) -> None:
-        self._out = out
+        self._outbox = out
         self._parameters = out.parameters
-        self._me = out.identity.node_id
+        self._own_id = out.identity.node_id
         self._store = out.store
         self._roster = out.roster
         self._contacts = contacts
-        self._evidence = evidence
-        self._awareness = awareness
-        self._counts = out.counts
-        self._suspicions: dict[NodeId, Suspicion] = {}
+        self._probe_results = evidence
+        self._local_health = awareness
+        self._counters = out.counts
+        self._suspicions_by_node: dict[NodeId, Suspicion] = {}
 
     @property
     def suspects(self) -> int:
         """How many members are suspect or stalled."""
-        return len(self._suspicions)
+        return len(self._suspicions_by_node)
 
     # ---- rumours
 
@@ -132,8 +132,8 @@ class Suspicions:
             is_direct: The member said so itself.
             is_own: This node concluded it.
         """
-        if rumour.node_id == self._me:
-            self._refute(rumour)
+        if rumour.node_id == self._own_id:
+            self._refute_rumour(rumour)
             return
         if not is_own and self._is_unconfirmed_death(rumour, now_s):
             rumour = dataclasses.replace(rumour, state=MemberState.SUSPECT)
@@ -141,16 +141,16 @@ class Suspicions:
         if change is None:
             known = self._store.member(rumour.node_id)
             if known is not None and precedence(known) == precedence(rumour):
-                self._out.queue.heard(rumour.node_id)
+                self._outbox.queue.heard(rumour.node_id)
             if rumour.state is MemberState.SUSPECT and rumour.accuser is not None:
-                self._confirm(rumour, rumour.accuser, now_s)
+                self._add_confirmation(rumour, rumour.accuser, now_s)
             return
-        self._out.queue.put(rumour.node_id, encode_rumour(rumour))
+        self._outbox.queue.put(rumour.node_id, encode_rumour(rumour))
         self._on_state_change(change, rumour, now_s)
         if change.before is None or get_announced_fields(change.before) != get_announced_fields(
             change.after
         ):
-            self._out.add(MemberChanged(change.before, change.after))
+            self._outbox.add(MemberChanged(change.before, change.after))
 
     def witnesses(self, node_id: NodeId) -> tuple[list[Member], bool]:
         """Return the other witnesses of a member, and whether this node is one."""
@@ -158,14 +158,14 @@ class Suspicions:
         if len(chosen) < self._parameters.witnesses:
             return chosen, True
         last = chosen[-1].node_id
-        is_one = (self._me < node_id, self._me) < (last < node_id, last)
-        return (chosen[:-1] if is_one else chosen), is_one
+        is_witness = (self._own_id < node_id, self._own_id) < (last < node_id, last)
+        return (chosen[:-1] if is_witness else chosen), is_witness
 
     def watched(self) -> set[NodeId]:
         """Return the present members that this node is a witness of."""
         watched_ids: set[NodeId] = set()
         between = 0
-        for node_id in self._roster.present_before(self._me):
+        for node_id in self._roster.present_before(self._own_id):
             watched_ids.add(node_id)
             member = self._store.member(node_id)
             between += member is not None and member.state is MemberState.ALIVE
@@ -181,7 +181,7 @@ class Suspicions:
         """
         if rumour.state is not MemberState.DEAD:
             return False
-        suspicion = self._suspicions.get(rumour.node_id)
+        suspicion = self._suspicions_by_node.get(rumour.node_id)
         if rumour.accuser is None and (suspicion is None or not suspicion.accusers):
             return True
         return self._contacts.heard_within(rumour.node_id, self._parameters.contact_s, now_s)
@@ -192,35 +192,39 @@ class Suspicions:
         if before is not None and before.life < after.life:
             self._contacts.forget(after.node_id)
         elif before is not None and before.state is MemberState.DEAD and is_present(after):
-            self._counts.false_alarms += 1
+            self._counters.false_alarms += 1
         if after.state is MemberState.SUSPECT:
-            self._begin(after, rumour, now_s)
+            self._open_suspicion(after, rumour, now_s)
         elif after.state is MemberState.STALLED:
-            self._begin_stall(after, now_s)
+            self._start_stall_tracking(after, now_s)
         else:
-            self._end(after.node_id)
+            self._close_suspicion(after.node_id)
 
-    def _refute(self, rumour: Rumour) -> None:
+    def _refute_rumour(self, rumour: Rumour) -> None:
         """Refute a rumour about this node, with a higher incarnation."""
-        me = self._out.me()
-        is_old = (rumour.life, rumour.incarnation) < (me.life, me.incarnation)
-        if is_old or precedence(rumour) == precedence(me) or me.state is MemberState.LEFT:
+        own_member = self._outbox.me()
+        is_old = (rumour.life, rumour.incarnation) < (own_member.life, own_member.incarnation)
+        if (
+            is_old
+            or precedence(rumour) == precedence(own_member)
+            or own_member.state is MemberState.LEFT
+        ):
             return
-        if rumour.life > me.life or rumour.incarnation >= INCARNATION_MAX:
+        if rumour.life > own_member.life or rumour.incarnation >= INCARNATION_MAX:
             # Another daemon with this id, a removal, or a lie: nothing that we send outranks it.
-            self._counts.own += 1
+            self._counters.own += 1
             return
-        self._counts.refutations += 1
-        self._awareness.add(1)
-        me = dataclasses.replace(me, incarnation=rumour.incarnation + 1)
-        self._store.put_member(me)
-        self._out.queue.put(me.node_id, encode_rumour(rumour_of(me)))
+        self._counters.refutations += 1
+        self._local_health.add(1)
+        own_member = dataclasses.replace(own_member, incarnation=rumour.incarnation + 1)
+        self._store.put_member(own_member)
+        self._outbox.queue.put(own_member.node_id, encode_rumour(rumour_of(own_member)))
 
     # ---- suspicions
 
     def start_suspicion(self, member: Member, reach: ReachKind | None, now_s: float) -> None:
         """Suspect a member after this node's own probe of it failed in every way."""
-        suspicion = self._suspicions.get(member.node_id)
+        suspicion = self._suspicions_by_node.get(member.node_id)
         result = reach
         if (
             result is None
@@ -230,41 +234,43 @@ class Suspicions:
             result = suspicion.reach  # its kernel has been asked, and answers later than a verdict
         self.note(member, result or ReachKind.SILENT, now_s)
         if member.state is MemberState.ALIVE:
-            self._counts.suspicions += 1
+            self._counters.suspicions += 1
             rumour = self._make_accusation(member, MemberState.SUSPECT, reach)
             self.apply(rumour, now_s, is_own=True)
-            others, _ = self.witnesses(member.node_id)
+            other_witnesses, _ = self.witnesses(member.node_id)
             message = Verify(member.node_id, member.life, member.incarnation)
-            for witness in others:
-                self._out.send_to_member(witness, message, (encode_rumour(rumour),))
+            for witness in other_witnesses:
+                self._outbox.send_to_member(witness, message, (encode_rumour(rumour),))
         elif member.state is MemberState.SUSPECT and suspicion is not None:
             self._join_accusers(suspicion, member, reach, now_s)
 
     def on_verify_request(self, message: Verify, accuser: NodeId, now_s: float) -> None:
         """Probe a suspect as its witness, at the request of its accuser."""
         member = self._store.member(message.target)
-        if member is None or message.target == self._me:
+        if member is None or message.target == self._own_id:
             return
         if (message.life, message.incarnation) != (member.life, member.incarnation):
             return
         if member.state is MemberState.ALIVE:
             rumour = self._make_accusation(member, MemberState.SUSPECT, None)
             self.apply(dataclasses.replace(rumour, accuser=accuser), now_s)
-        suspicion = self._suspicions.get(message.target)
+        suspicion = self._suspicions_by_node.get(message.target)
         member = self._store.member(message.target)
         if suspicion is None or member is None or member.state is not MemberState.SUSPECT:
             return
         if not suspicion.is_witness:
             suspicion.is_witness = True
-            self._arm_timeout(message.target, suspicion, now_s)
-        if suspicion.verify_left is None and self._me not in suspicion.accusers:
-            self._verify(suspicion, member, now_s)
+            self._arm_suspicion_timeout(message.target, suspicion, now_s)
+        if suspicion.verify_left is None and self._own_id not in suspicion.accusers:
+            self._start_verification(suspicion, member, now_s)
 
-    def _begin(self, member: Member, rumour: Rumour, now_s: float) -> None:
-        others, is_witness = self.witnesses(member.node_id)
+    def _open_suspicion(self, member: Member, rumour: Rumour, now_s: float) -> None:
+        other_witnesses, is_witness = self.witnesses(member.node_id)
         accuser = rumour.accuser
-        is_counted = accuser == self._me or any(one.node_id == accuser for one in others)
-        agreeing = len(others) + is_witness - is_counted
+        is_counted = accuser == self._own_id or any(
+            witness.node_id == accuser for witness in other_witnesses
+        )
+        agreeing = len(other_witnesses) + is_witness - is_counted
         suspicion = Suspicion(
             member.life,
             member.incarnation,
@@ -275,14 +281,14 @@ class Suspicions:
         )
         if accuser is not None:
             suspicion.accusers[accuser] = rumour.reach
-        self._suspicions[member.node_id] = suspicion
-        self._arm_timeout(member.node_id, suspicion, now_s)
-        if is_witness and accuser != self._me:
-            self._verify(suspicion, member, now_s)
+        self._suspicions_by_node[member.node_id] = suspicion
+        self._arm_suspicion_timeout(member.node_id, suspicion, now_s)
+        if is_witness and accuser != self._own_id:
+            self._start_verification(suspicion, member, now_s)
 
-    def _confirm(self, rumour: Rumour, accuser: NodeId, now_s: float) -> None:
+    def _add_confirmation(self, rumour: Rumour, accuser: NodeId, now_s: float) -> None:
         """Count one more accuser of a suspicion that is known."""
-        suspicion = self._suspicions.get(rumour.node_id)
+        suspicion = self._suspicions_by_node.get(rumour.node_id)
         member = self._store.member(rumour.node_id)
         if suspicion is None or member is None or member.state is not MemberState.SUSPECT:
             return
@@ -295,25 +301,25 @@ class Suspicions:
             return
         suspicion.accusers[accuser] = rumour.reach
         if len(suspicion.accusers) <= self._parameters.confirmations + 1:
-            self._out.queue.put((rumour.node_id, accuser), encode_rumour(rumour))
-        self._arm_timeout(rumour.node_id, suspicion, now_s)
+            self._outbox.queue.put((rumour.node_id, accuser), encode_rumour(rumour))
+        self._arm_suspicion_timeout(rumour.node_id, suspicion, now_s)
 
     def _join_accusers(
         self, suspicion: Suspicion, member: Member, reach: ReachKind | None, now_s: float
     ) -> None:
         """Become one more accuser, and tell the other witnesses."""
         accusers = suspicion.accusers
-        if self._me in accusers and reach in (None, accusers[self._me]):
+        if self._own_id in accusers and reach in (None, accusers[self._own_id]):
             return
-        suspicion.accusers[self._me] = reach
+        suspicion.accusers[self._own_id] = reach
         item = encode_rumour(self._make_accusation(member, MemberState.SUSPECT, reach))
-        self._out.queue.put((member.node_id, self._me), item)
-        others, _ = self.witnesses(member.node_id)
-        for witness in others:
-            self._out.send_to_member(witness, Gossip(), (item,))
-        self._arm_timeout(member.node_id, suspicion, now_s)
+        self._outbox.queue.put((member.node_id, self._own_id), item)
+        other_witnesses, _ = self.witnesses(member.node_id)
+        for witness in other_witnesses:
+            self._outbox.send_to_member(witness, Gossip(), (item,))
+        self._arm_suspicion_timeout(member.node_id, suspicion, now_s)
 
-    def _arm_timeout(self, node_id: NodeId, suspicion: Suspicion, now_s: float) -> None:
+    def _arm_suspicion_timeout(self, node_id: NodeId, suspicion: Suspicion, now_s: float) -> None:
         """Arm the suspicion timeout according to the confirmations so far."""
         parameters = self._parameters
         timeout_s = parameters.suspicion_s * parameters.suspicion_factor
@@ -324,24 +330,24 @@ class Suspicions:
             if refused >= 2:  # a single one may be a restart
                 timeout_s = min(timeout_s, parameters.refused_s)
                 suspicion.chances_left = min(suspicion.chances_left, 1)
-        self._out.arm(SUSPICION, node_id, max(now_s, suspicion.since_s + timeout_s))
+        self._outbox.arm(SUSPICION, node_id, max(now_s, suspicion.since_s + timeout_s))
 
-    def _end(self, node_id: NodeId) -> None:
-        if self._suspicions.pop(node_id, None) is not None:
-            self._out.timers.disarm(SUSPICION, node_id)
-            self._out.timers.disarm(VERIFY, node_id)
+    def _close_suspicion(self, node_id: NodeId) -> None:
+        if self._suspicions_by_node.pop(node_id, None) is not None:
+            self._outbox.timers.disarm(SUSPICION, node_id)
+            self._outbox.timers.disarm(VERIFY, node_id)
 
     # ---- verifying a suspect
 
-    def _verify(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
+    def _start_verification(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
         suspicion.verify_left = self._parameters.verify_pings
         suspicion.verify_since_s = now_s
-        self._probe_reach(member)
-        self._verify_step(suspicion, member, now_s)
+        self._start_tcp_probe(member)
+        self._send_verify_ping(suspicion, member, now_s)
 
     def on_verify(self, node_id: NodeId, now_s: float) -> None:
         """Continue verifying a suspect: ping again, or conclude."""
-        suspicion = self._suspicions.get(node_id)
+        suspicion = self._suspicions_by_node.get(node_id)
         member = self._store.member(node_id)
         if suspicion is None or member is None or suspicion.verify_left is None:
             return
@@ -349,26 +355,26 @@ class Suspicions:
         if contact.last_s is not None and contact.last_s >= suspicion.verify_since_s:
             suspicion.verify_left = None  # it lives, and will refute
             self.note(member, ReachKind.ANSWERED, now_s)
-        elif not self._awareness.may_judge(now_s):
-            self._verify(suspicion, member, now_s)
+        elif not self._local_health.may_judge(now_s):
+            self._start_verification(suspicion, member, now_s)
         elif suspicion.verify_left > 0:
-            self._verify_step(suspicion, member, now_s)
+            self._send_verify_ping(suspicion, member, now_s)
         else:
             suspicion.verify_left = None
             self.note(member, suspicion.reach or ReachKind.SILENT, now_s)
             self._join_accusers(suspicion, member, suspicion.reach, now_s)
 
-    def _verify_step(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
+    def _send_verify_ping(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
         assert suspicion.verify_left is not None, "a look has pings left"
-        self._ping(member)
+        self._send_ping(member)
         suspicion.verify_left -= 1
         if suspicion.reach is ReachKind.REFUSED:  # then no daemon is there to answer
             suspicion.verify_left = 0
-        self._out.arm(VERIFY, member.node_id, now_s + self._parameters.verify_gap_s)
+        self._outbox.arm(VERIFY, member.node_id, now_s + self._parameters.verify_gap_s)
 
     def on_tcp_probe_result(self, member: Member, reach: ReachKind, now_s: float) -> None:
         """Record the result of a TCP connect probe."""
-        suspicion = self._suspicions.get(member.node_id)
+        suspicion = self._suspicions_by_node.get(member.node_id)
         if suspicion is None:
             if not is_present(member):
                 self.note(member, reach, now_s)
@@ -378,7 +384,7 @@ class Suspicions:
             self.note(member, reach, now_s)
             if reach is ReachKind.ANSWERED:
                 self.record_stalled_contact(member, now_s)
-        elif self._me in suspicion.accusers:
+        elif self._own_id in suspicion.accusers:
             self.note(member, reach, now_s)
             self._join_accusers(suspicion, member, reach, now_s)
 
@@ -386,20 +392,20 @@ class Suspicions:
 
     def record_stalled_contact(self, member: Member, now_s: float) -> None:
         """Note that a stalled member has sent something; tell the other witnesses now and then."""
-        suspicion = self._suspicions.get(member.node_id)
+        suspicion = self._suspicions_by_node.get(member.node_id)
         if suspicion is None or member.state is not MemberState.STALLED:
             return
         suspicion.last_heard_s = now_s
         if suspicion.is_witness and now_s - suspicion.vouched_at_s >= STALL_REPORT_INTERVAL_S:
             suspicion.vouched_at_s = now_s
-            others, _ = self.witnesses(member.node_id)
-            for witness in others:
+            other_witnesses, _ = self.witnesses(member.node_id)
+            for witness in other_witnesses:
                 ack = Ack(0, member.node_id, member.life, member.incarnation)
-                self._out.send_to_member(witness, ack)
+                self._outbox.send_to_member(witness, ack)
 
     def on_indirect_ack(self, node_id: NodeId, life: int, now_s: float) -> None:
         """Note that a member has answered another node: it is alive, but this is no evidence."""
-        suspicion = self._suspicions.get(node_id)
+        suspicion = self._suspicions_by_node.get(node_id)
         if suspicion is not None and suspicion.life == life:
             suspicion.last_heard_s = now_s
 
@@ -407,112 +413,112 @@ class Suspicions:
 
     def on_end(self, node_id: NodeId, now_s: float) -> None:
         """Handle a suspicion timeout, or the next check of a stalled member."""
-        suspicion = self._suspicions.get(node_id)
+        suspicion = self._suspicions_by_node.get(node_id)
         member = self._store.member(node_id)
         if suspicion is None or member is None:
             return
         parameters = self._parameters
-        if not self._awareness.may_judge(now_s):
-            wait_s = self._awareness.suspension_left_s(now_s) + parameters.last_chance_gap_s
+        if not self._local_health.may_judge(now_s):
+            wait_s = self._local_health.suspension_left_s(now_s) + parameters.last_chance_gap_s
             suspicion.chances_left = max(suspicion.chances_left, 1)
-            self._out.arm(SUSPICION, node_id, now_s + wait_s)
+            self._outbox.arm(SUSPICION, node_id, now_s + wait_s)
         elif self._contacts.heard_within(node_id, parameters.contact_s, now_s):
-            self._ping(member)
+            self._send_ping(member)
             suspicion.chances_left = parameters.last_chances
-            self._out.arm(SUSPICION, node_id, now_s + parameters.contact_s / 2)
+            self._outbox.arm(SUSPICION, node_id, now_s + parameters.contact_s / 2)
         elif member.state is MemberState.STALLED:
             self._check_stalled(suspicion, member, now_s)
         elif suspicion.chances_left > 0:
             suspicion.chances_left -= 1
-            self._ping(member)
+            self._send_ping(member)
             if suspicion.reach is None or now_s - suspicion.reach_at_s > TCP_REPROBE_AFTER_S:
-                self._probe_reach(member)
-            self._out.arm(SUSPICION, node_id, now_s + parameters.last_chance_gap_s)
+                self._start_tcp_probe(member)
+            self._outbox.arm(SUSPICION, node_id, now_s + parameters.last_chance_gap_s)
         else:
             self._declare_failed(suspicion, member, now_s)
 
     def _declare_failed(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
-        reaches = suspicion.reaches()
-        if ReachKind.ACCEPTED in reaches and suspicion.reach is not ReachKind.REFUSED:
-            self._counts.stalls += 1
+        probe_results = suspicion.reaches()
+        if ReachKind.ACCEPTED in probe_results and suspicion.reach is not ReachKind.REFUSED:
+            self._counters.stalls += 1
             rumour = self._make_accusation(member, MemberState.STALLED, ReachKind.ACCEPTED)
         else:
-            self._counts.deaths += 1
-            is_refused = ReachKind.REFUSED in reaches
+            self._counters.deaths += 1
+            is_refused = ReachKind.REFUSED in probe_results
             reach = ReachKind.REFUSED if is_refused else ReachKind.SILENT
             rumour = self._make_accusation(member, MemberState.DEAD, reach)
         self.apply(rumour, now_s, is_own=True)
 
-    def _begin_stall(self, member: Member, now_s: float) -> None:
+    def _start_stall_tracking(self, member: Member, now_s: float) -> None:
         _, is_witness = self.witnesses(member.node_id)
-        known = self._suspicions.get(member.node_id)
+        known = self._suspicions_by_node.get(member.node_id)
         is_witness |= known is not None and known.is_witness
         suspicion = Suspicion(member.life, member.incarnation, now_s, is_witness, 0, 0)
         if known is not None:
             suspicion.reach, suspicion.reach_at_s = known.reach, known.reach_at_s
-        self._suspicions[member.node_id] = suspicion
-        self._arm_stall(suspicion, member, now_s)
+        self._suspicions_by_node[member.node_id] = suspicion
+        self._arm_stall_check(suspicion, member, now_s)
 
-    def _arm_stall(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
+    def _arm_stall_check(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
         parameters = self._parameters
         is_witness = suspicion.is_witness
         wait_s = parameters.stalled_check_s if is_witness else parameters.stalled_s
-        self._out.arm(SUSPICION, member.node_id, now_s + wait_s)
+        self._outbox.arm(SUSPICION, member.node_id, now_s + wait_s)
 
     def _check_stalled(self, suspicion: Suspicion, member: Member, now_s: float) -> None:
         is_gone = suspicion.reach in (ReachKind.SILENT, ReachKind.REFUSED)
         suspicion.silent_checks = suspicion.silent_checks + 1 if is_gone else 0
-        lasted_s = now_s - max(suspicion.since_s, suspicion.last_heard_s)
+        silent_for_s = now_s - max(suspicion.since_s, suspicion.last_heard_s)
         share = 1.0 if suspicion.is_witness else NON_WITNESS_STALL_FACTOR
         longest_s = self._parameters.stalled_s * share
-        if suspicion.silent_checks >= SILENT_CHECKS or lasted_s >= longest_s:
-            self._counts.deaths += 1
+        if suspicion.silent_checks >= SILENT_CHECKS or silent_for_s >= longest_s:
+            self._counters.deaths += 1
             reach = suspicion.reach or ReachKind.ACCEPTED
             self.apply(self._make_accusation(member, MemberState.DEAD, reach), now_s, is_own=True)
             return
-        self._ping(member)
-        self._probe_reach(member)
-        self._arm_stall(suspicion, member, now_s)
+        self._send_ping(member)
+        self._start_tcp_probe(member)
+        self._arm_stall_check(suspicion, member, now_s)
 
     def restart_all(self, now_s: float) -> None:
         """Restart all suspicions: this node stood still, and missed what would have ended them.
 
         Other accusers still count; the suspects get their whole time again.
         """
-        for node_id, suspicion in sorted(self._suspicions.items()):
+        for node_id, suspicion in sorted(self._suspicions_by_node.items()):
             suspicion.since_s = now_s
             suspicion.chances_left = self._parameters.last_chances
-            suspicion.accusers.pop(self._me, None)
+            suspicion.accusers.pop(self._own_id, None)
             member = self._store.member(node_id)
             assert member is not None, "only members are suspected"
             if member.state is MemberState.STALLED:
-                self._arm_stall(suspicion, member, now_s)
+                self._arm_stall_check(suspicion, member, now_s)
                 continue
             if suspicion.verify_left is not None or suspicion.is_witness:
-                self._verify(suspicion, member, now_s)
-            self._arm_timeout(node_id, suspicion, now_s)
+                self._start_verification(suspicion, member, now_s)
+            self._arm_suspicion_timeout(node_id, suspicion, now_s)
 
     def note(self, member: Member, reach: ReachKind, now_s: float) -> None:
         """Record the result of this node's own probes of a member."""
-        if self._evidence.note(member.node_id, member.life, reach, now_s):
-            self._out.add(EvidenceChanged(self._evidence.number))
+        if self._probe_results.note(member.node_id, member.life, reach, now_s):
+            self._outbox.add(EvidenceChanged(self._probe_results.number))
         known = self._store.member(member.node_id)
         if known is not None:
             after = dataclasses.replace(known, seen=reach, seen_at_s=now_s)
             self._store.put_member(after)
             if is_daemon_down(known) is not is_daemon_down(after):
-                self._out.add(MemberChanged(known, after))
+                self._outbox.add(MemberChanged(known, after))
 
     # ---- internals
 
-    def _ping(self, member: Member) -> None:
-        self._out.send_to_member(member, Ping(self._out.next_sequence(), member.node_id))
+    def _send_ping(self, member: Member) -> None:
+        self._outbox.send_to_member(member, Ping(self._outbox.next_sequence(), member.node_id))
 
-    def _probe_reach(self, member: Member) -> None:
-        ping = Ping(self._out.next_sequence(), member.node_id)
-        data = self._out.compose_to_member(member, ping)
+    def _start_tcp_probe(self, member: Member) -> None:
+        ping = Ping(self._outbox.next_sequence(), member.node_id)
+        data = self._outbox.compose_to_member(member, ping)
         deadline_s = self._parameters.reach_timeout_s
-        self._out.add(StartTcpProbe(member.node_id, address_of(member), deadline_s, data))
+        self._outbox.add(StartTcpProbe(member.node_id, address_of(member), deadline_s, data))
 
     def _make_accusation(
         self, member: Member, state: MemberState, reach: ReachKind | None
@@ -522,7 +528,7 @@ class Suspicions:
             member.life,
             member.incarnation,
             state,
-            accuser=self._me,
+            accuser=self._own_id,
             reach=reach,
         )
 

@@ -29,7 +29,7 @@ __all__ = [
 CACHE_ITEMS_MAX: Final = 4_096  # ids and addresses: four times the members gossip is built for
 UVARINT_BYTES_MAX: Final = 10  # 64 bits, 7 in a byte
 
-_FAMILIES: Final = {0: 0, 4: 4, 6: 16}  # family mark -> bytes of the address
+_ADDRESS_BYTES_BY_FAMILY: Final = {0: 0, 4: 4, 6: 16}
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,11 +94,11 @@ class Writer:
 
     def id(self, text: str) -> None:
         """Write an id (node, task, cluster) in its 16 bytes."""
-        self._data += _id_bytes(text)
+        self._data += _encode_id(text)
 
     def address(self, host: str) -> None:
         """Write an IP address; an empty one takes one byte."""
-        self._data += _host_bytes(host)
+        self._data += _encode_ip_with_family(host)
 
 
 class Reader:
@@ -163,14 +163,14 @@ class Reader:
 
     def id(self) -> str:
         """Read an id in its text form."""
-        return _id_text(self.raw(ID_BYTES))
+        return _decode_id(self.raw(ID_BYTES))
 
     def address(self) -> str:
         """Read an IP address; the empty text stands for none."""
         family = self.fixed(1)
-        if family not in _FAMILIES:
+        if family not in _ADDRESS_BYTES_BY_FAMILY:
             raise WireError(f"there is no address family {family}")
-        return _host_text(self.raw(_FAMILIES[family]))
+        return _decode_ip(self.raw(_ADDRESS_BYTES_BY_FAMILY[family]))
 
     def end(self) -> None:
         """Check that nothing is left."""
@@ -184,16 +184,16 @@ def address_bytes(host: str) -> bytes:
     Raises:
         WireError: It is not the canonical form of an address.
     """
-    return _host_bytes(host)[1:]
+    return _encode_ip_with_family(host)[1:]
 
 
 def address_text(packed: bytes) -> str:
     """Return the text of an address of 4 or 16 bytes."""
-    return _host_text(packed)
+    return _decode_ip(packed)
 
 
 @functools.lru_cache(CACHE_ITEMS_MAX)
-def _id_bytes(text: str) -> bytes:
+def _encode_id(text: str) -> bytes:
     try:
         return id_bytes(text)
     except InvalidRequest as error:
@@ -201,12 +201,12 @@ def _id_bytes(text: str) -> bytes:
 
 
 @functools.lru_cache(CACHE_ITEMS_MAX)
-def _id_text(data: bytes) -> str:
+def _decode_id(data: bytes) -> str:
     return id_text(data)
 
 
 @functools.lru_cache(CACHE_ITEMS_MAX)
-def _host_bytes(host: str) -> bytes:
+def _encode_ip_with_family(host: str) -> bytes:
     if not host:
         return b"\x00"
     try:
@@ -219,7 +219,7 @@ def _host_bytes(host: str) -> bytes:
 
 
 @functools.lru_cache(CACHE_ITEMS_MAX)
-def _host_text(packed: bytes) -> str:
+def _decode_ip(packed: bytes) -> str:
     if len(packed) == 4:  # as `ipaddress` writes it, in less time
         return ".".join(map(str, packed))
     return str(ipaddress.ip_address(packed)) if packed else ""

@@ -70,12 +70,12 @@ NAME_BYTES_MAX: Final = 63  # a DNS label
 HEADER_CACHE_SIZE: Final = 2_048  # senders: one in a daemon, a whole cluster in a simulation
 
 _U64_MAX: Final = 2**64 - 1
-_REACHES: Final = {0: None, **{reach.value: reach for reach in ReachKind}}
+_REACH_KINDS_BY_VALUE: Final = {0: None, **{reach.value: reach for reach in ReachKind}}
 _RUMOUR_TAG: Final = 1
-_PIECE_TAG: Final = 2
+_FRAGMENT_TAG: Final = 2
 _HASH_BYTES: Final = 8
-_BUCKETS: Final = struct.Struct(f">{BUCKETS}Q")
-_KINDS: Final = (
+_BUCKET_DIGESTS_STRUCT: Final = struct.Struct(f">{BUCKETS}Q")
+_MESSAGE_TYPES: Final = (
     Ping,
     Ack,
     PingRequest,
@@ -90,8 +90,8 @@ _KINDS: Final = (
     Pull,
     PullResponse,
 )
-_STREAMED: Final = (Pull, PullResponse)  # never in a datagram
-_KIND_OF: Final = {kind: number for number, kind in enumerate(_KINDS)}
+_STREAM_ONLY_TYPES: Final = (Pull, PullResponse)  # never in a datagram
+_TYPE_CODES: Final = {kind: number for number, kind in enumerate(_MESSAGE_TYPES)}
 
 
 def encode(
@@ -101,17 +101,19 @@ def encode(
 
     The caller keeps it within `DATAGRAM_BYTES_MAX`: without items every message does.
     """
-    header, signature = _encode_header(tag, sender)
+    header, sender_block = _encode_header(tag, sender)
     writer = Writer()
     writer.raw(header)
-    writer.fixed(_KIND_OF[type(message)], 1)
-    writer.raw(signature)
+    writer.fixed(_TYPE_CODES[type(message)], 1)
+    writer.raw(sender_block)
     writer.fixed(digest, _HASH_BYTES)
     _write_body(writer, message)
     for item in items:
         writer.raw(item)
     data = writer.take()
-    bytes_max = STREAM_MESSAGE_BYTES_MAX if isinstance(message, _STREAMED) else DATAGRAM_BYTES_MAX
+    bytes_max = (
+        STREAM_MESSAGE_BYTES_MAX if isinstance(message, _STREAM_ONLY_TYPES) else DATAGRAM_BYTES_MAX
+    )
     assert len(data) <= bytes_max, f"a {type(message).__name__} of {len(data)} bytes"
     return data
 
@@ -144,7 +146,7 @@ def encode_rumour(rumour: Rumour) -> bytes:
         writer.text(rumour.name, NAME_BYTES_MAX)
         _write_address(writer, rumour.address)
     elif rumour.state is not MemberState.LEFT:
-        _write_id(writer, rumour.accuser)
+        _write_optional_id(writer, rumour.accuser)
         writer.fixed(rumour.reach.value if rumour.reach is not None else 0, 1)
     body = writer.take()
     return bytes((_RUMOUR_TAG, len(body))) + body
@@ -153,7 +155,7 @@ def encode_rumour(rumour: Rumour) -> bytes:
 def encode_piece(piece: FactPiece) -> bytes:
     """Return a piece of a fact as an item of a datagram."""
     writer = Writer()
-    writer.fixed(_PIECE_TAG, 1)
+    writer.fixed(_FRAGMENT_TAG, 1)
     writer.id(piece.key.node_id)
     writer.text(piece.key.name, FACT_NAME_BYTES_MAX)
     writer.fixed(piece.version.life, 8)
@@ -169,8 +171,8 @@ def decode(data: bytes) -> Datagram | Malformed:
     """Decode a datagram. Never raises, and allocates nothing larger than the datagram."""
     if len(data) > DATAGRAM_BYTES_MAX:
         return Malformed(f"{len(data)} bytes where the limit is {DATAGRAM_BYTES_MAX}")
-    datagram = _decode(data)
-    if isinstance(datagram, Datagram) and isinstance(datagram.message, _STREAMED):
+    datagram = _try_decode(data)
+    if isinstance(datagram, Datagram) and isinstance(datagram.message, _STREAM_ONLY_TYPES):
         return Malformed(f"a {type(datagram.message).__name__} is for streams")
     return datagram
 
@@ -179,30 +181,30 @@ def decode_streamed(data: bytes) -> Datagram | Malformed:
     """Decode a TCP message; like `decode`, with the larger size limit of streams."""
     if len(data) > STREAM_MESSAGE_BYTES_MAX:
         return Malformed(f"{len(data)} bytes where the limit is {STREAM_MESSAGE_BYTES_MAX}")
-    return _decode(data)
+    return _try_decode(data)
 
 
-def _decode(data: bytes) -> Datagram | Malformed:
+def _try_decode(data: bytes) -> Datagram | Malformed:
     try:
-        return _read(Reader(data))
+        return _read_datagram(Reader(data))
     except WireError as error:
         return Malformed(str(error))
 
 
-def _read(reader: Reader) -> Datagram:
+def _read_datagram(reader: Reader) -> Datagram:
     if reader.fixed(1) != FORMAT_BYTE:
         raise WireError("another form, or no gossip at all")
     tag = reader.raw(8)
     start = reader.raw(24)
     kind = reader.fixed(1)
-    if kind >= len(_KINDS):
+    if kind >= len(_MESSAGE_TYPES):
         raise WireError(f"there is no message of kind {kind}")
     sender = _decode_sender(start, reader.raw(reader.fixed(1)))
     digest = reader.fixed(_HASH_BYTES)
-    message = _read_body(_KINDS[kind], reader)
+    message = _read_body(_MESSAGE_TYPES[kind], reader)
     items: list[Rumour | FactPiece] = []
     while reader.left:
-        items.append(_read_item(reader))
+        items.append(_read_piggybacked_item(reader))
     return Datagram(tag, sender, digest, message, tuple(items))
 
 
@@ -210,10 +212,10 @@ def _write_body(writer: Writer, message: Message) -> None:
     match message:
         case Ping():
             writer.fixed(message.sequence, 4)
-            _write_id(writer, message.target)
+            _write_optional_id(writer, message.target)
         case Ack():
             writer.fixed(message.sequence, 4)
-            _write_id(writer, message.about)
+            _write_optional_id(writer, message.about)
             writer.fixed(message.life, 8)
             writer.fixed(message.incarnation, 4)
         case PingRequest():
@@ -229,24 +231,24 @@ def _write_body(writer: Writer, message: Message) -> None:
         case Gossip() | PullRequired():
             pass
         case Pull():
-            _write_id(writer, message.after)
-            _write_entries(writer, message.entries)
+            _write_optional_id(writer, message.after)
+            _write_member_entries(writer, message.entries)
         case PullResponse():
-            _write_id(writer, message.until)
+            _write_optional_id(writer, message.until)
         case SyncBuckets():
             assert len(message.digests) == BUCKETS, f"{BUCKETS} digests, one a bucket"
-            writer.raw(_BUCKETS.pack(*message.digests))
+            writer.raw(_BUCKET_DIGESTS_STRUCT.pack(*message.digests))
         case SyncMembers():
-            _write_members(writer, message)
+            _write_sync_members(writer, message)
         case SyncFacts():
-            _write_facts(writer, message)
+            _write_sync_facts(writer, message)
 
 
 def _read_body(kind: type[Message], reader: Reader) -> Message:
     if kind is Ping:
-        return Ping(reader.fixed(4), _read_id(reader))
+        return Ping(reader.fixed(4), _read_optional_id(reader))
     if kind is Ack:
-        return Ack(reader.fixed(4), _read_id(reader), reader.fixed(8), reader.fixed(4))
+        return Ack(reader.fixed(4), _read_optional_id(reader), reader.fixed(8), reader.fixed(4))
     if kind is PingRequest:
         return PingRequest(reader.fixed(4), NodeId(reader.id()), _read_address(reader))
     if kind is Nack:
@@ -260,27 +262,27 @@ def _read_body(kind: type[Message], reader: Reader) -> Message:
     if kind is PullRequired:
         return PullRequired()
     if kind is Pull:
-        return Pull(_read_id(reader), _read_entries(reader, PULL_ENTRIES_MAX))
+        return Pull(_read_optional_id(reader), _read_member_entries(reader, PULL_ENTRIES_MAX))
     if kind is PullResponse:
-        return PullResponse(_read_id(reader))
+        return PullResponse(_read_optional_id(reader))
     if kind is SyncBuckets:
-        return SyncBuckets(_BUCKETS.unpack(reader.raw(_BUCKETS.size)))
+        return SyncBuckets(_BUCKET_DIGESTS_STRUCT.unpack(reader.raw(_BUCKET_DIGESTS_STRUCT.size)))
     if kind is SyncMembers:
-        return _read_members(reader)
+        return _read_sync_members(reader)
     if kind is SyncFacts:
-        return _read_facts(reader)
+        return _read_sync_facts(reader)
     return Gossip()
 
 
-def _write_members(writer: Writer, message: SyncMembers) -> None:
+def _write_sync_members(writer: Writer, message: SyncMembers) -> None:
     writer.fixed(message.bucket, 1)
     writer.fixed(int(message.is_answer), 1)
-    _write_id(writer, message.after)
-    _write_id(writer, message.until)
-    _write_entries(writer, message.entries)
+    _write_optional_id(writer, message.after)
+    _write_optional_id(writer, message.until)
+    _write_member_entries(writer, message.entries)
 
 
-def _write_entries(writer: Writer, entries: tuple[MemberEntry, ...]) -> None:
+def _write_member_entries(writer: Writer, entries: tuple[MemberEntry, ...]) -> None:
     writer.uvarint(len(entries))
     for entry in entries:
         writer.id(entry.node_id)
@@ -289,16 +291,18 @@ def _write_entries(writer: Writer, entries: tuple[MemberEntry, ...]) -> None:
         writer.fixed(entry.facts_digest, _HASH_BYTES)
 
 
-def _read_members(reader: Reader) -> SyncMembers:
+def _read_sync_members(reader: Reader) -> SyncMembers:
     bucket = reader.fixed(1)
     if bucket >= BUCKETS:
         raise WireError(f"there is no bucket {bucket}")
     is_answer = _read_flag(reader)
-    after, until = _read_id(reader), _read_id(reader)
-    return SyncMembers(bucket, after, until, _read_entries(reader, DATAGRAM_BYTES_MAX), is_answer)
+    after, until = _read_optional_id(reader), _read_optional_id(reader)
+    return SyncMembers(
+        bucket, after, until, _read_member_entries(reader, DATAGRAM_BYTES_MAX), is_answer
+    )
 
 
-def _read_entries(reader: Reader, count_max: int) -> tuple[MemberEntry, ...]:
+def _read_member_entries(reader: Reader, count_max: int) -> tuple[MemberEntry, ...]:
     return tuple(
         MemberEntry(
             NodeId(reader.id()),
@@ -310,7 +314,7 @@ def _read_entries(reader: Reader, count_max: int) -> tuple[MemberEntry, ...]:
     )
 
 
-def _write_facts(writer: Writer, message: SyncFacts) -> None:
+def _write_sync_facts(writer: Writer, message: SyncFacts) -> None:
     writer.fixed(int(message.is_answer), 1)
     writer.uvarint(len(message.ranges))
     for part in message.ranges:
@@ -324,7 +328,7 @@ def _write_facts(writer: Writer, message: SyncFacts) -> None:
             writer.uvarint(version)
 
 
-def _read_facts(reader: Reader) -> SyncFacts:
+def _read_sync_facts(reader: Reader) -> SyncFacts:
     is_answer = _read_flag(reader)
     ranges = tuple(
         FactRange(
@@ -342,13 +346,13 @@ def _read_facts(reader: Reader) -> SyncFacts:
     return SyncFacts(ranges, is_answer)
 
 
-def _read_item(reader: Reader) -> Rumour | FactPiece:
-    mark = reader.fixed(1)
-    if mark == _RUMOUR_TAG:
+def _read_piggybacked_item(reader: Reader) -> Rumour | FactPiece:
+    item_tag = reader.fixed(1)
+    if item_tag == _RUMOUR_TAG:
         return _decode_rumour(reader.raw(reader.fixed(1)))
-    if mark == _PIECE_TAG:
-        return _read_piece(reader)
-    raise WireError(f"there is no item of mark {mark}")
+    if item_tag == _FRAGMENT_TAG:
+        return _read_fact_fragment(reader)
+    raise WireError(f"there is no item of mark {item_tag}")
 
 
 @functools.lru_cache(CACHE_ITEMS_MAX)
@@ -383,8 +387,8 @@ def _read_rumour(reader: Reader) -> Rumour:
     if GOSSIPED_STATES[state] is MemberState.LEFT:
         return Rumour(node_id, life, incarnation, MemberState.LEFT)
     if GOSSIPED_STATES[state] is not MemberState.ALIVE:
-        accuser, reach = _read_id(reader), reader.fixed(1)
-        if reach not in _REACHES:
+        accuser, reach = _read_optional_id(reader), reader.fixed(1)
+        if reach not in _REACH_KINDS_BY_VALUE:
             raise WireError(f"there is no reach {reach}")
         return Rumour(
             node_id,
@@ -392,13 +396,13 @@ def _read_rumour(reader: Reader) -> Rumour:
             incarnation,
             GOSSIPED_STATES[state],
             accuser=accuser,
-            reach=_REACHES[reach],
+            reach=_REACH_KINDS_BY_VALUE[reach],
         )
     name, address = reader.text(NAME_BYTES_MAX), _read_address(reader)
     return Rumour(node_id, life, incarnation, MemberState.ALIVE, name, address)
 
 
-def _read_piece(reader: Reader) -> FactPiece:
+def _read_fact_fragment(reader: Reader) -> FactPiece:
     key = FactKey(NodeId(reader.id()), reader.text(FACT_NAME_BYTES_MAX))
     version = FactVersion(_read_boot_number(reader), reader.uvarint(_U64_MAX))
     index, count = reader.fixed(1), reader.fixed(1)
@@ -409,13 +413,13 @@ def _read_piece(reader: Reader) -> FactPiece:
     return FactPiece(key, version, index, count, reader.blob(PIECE_BYTES_MAX))
 
 
-def _write_id(writer: Writer, node_id: NodeId | None) -> None:
+def _write_optional_id(writer: Writer, node_id: NodeId | None) -> None:
     writer.fixed(int(node_id is not None), 1)
     if node_id is not None:
         writer.id(node_id)
 
 
-def _read_id(reader: Reader) -> NodeId | None:
+def _read_optional_id(reader: Reader) -> NodeId | None:
     return NodeId(reader.id()) if _read_flag(reader) else None
 
 

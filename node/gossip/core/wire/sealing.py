@@ -50,12 +50,14 @@ SALT_BYTES: Final = 4
 SENDERS_MAX: Final = 4_096  # whose counters and ciphers are remembered; the longest silent go first
 REPLAY_WINDOW: Final = 1_024  # datagrams that may overtake one another
 
-_SEALED_FORM: Final = 0xD2
-_PREFIX: Final = struct.Struct(">BBQ4s")  # key id, sender's primary key id, counter, salt
+_ENCRYPTED_FORMAT_BYTE: Final = 0xD2
+_CIPHERTEXT_PREFIX: Final = struct.Struct(
+    ">BBQ4s"
+)  # key id, sender's primary key id, counter, salt
 _KEY_IDS_BYTES: Final = 2
-_TAG_BYTES: Final = 16
-SEAL_BYTES: Final = _PREFIX.size + _TAG_BYTES
-_MASK: Final = (1 << REPLAY_WINDOW) - 1
+_AUTH_TAG_BYTES: Final = 16
+SEAL_BYTES: Final = _CIPHERTEXT_PREFIX.size + _AUTH_TAG_BYTES
+_REPLAY_WINDOW_MASK: Final = (1 << REPLAY_WINDOW) - 1
 
 
 class Decrypted(NamedTuple):
@@ -77,7 +79,7 @@ class _ReplayWindow:
         """Return whether a counter is new, and remember it."""
         ahead = counter - self.highest
         if ahead > 0:
-            self.seen = ((self.seen << min(ahead, REPLAY_WINDOW)) | 1) & _MASK
+            self.seen = ((self.seen << min(ahead, REPLAY_WINDOW)) | 1) & _REPLAY_WINDOW_MASK
             self.highest = counter
             return True
         if -ahead >= REPLAY_WINDOW or self.seen >> -ahead & 1:
@@ -87,7 +89,7 @@ class _ReplayWindow:
 
 
 class Sealer:
-    """Encrypts (seals) and decrypts (opens) messages for one daemon boot. Not thread-safe."""
+    """Encrypts and decrypts messages for one daemon boot. Not thread-safe."""
 
     def __init__(self, cluster_id: ClusterId, keys: Iterable[GossipKey]) -> None:
         """Make a sealer.
@@ -95,13 +97,13 @@ class Sealer:
         Raises:
             InvalidRequest: As `set_keyring`.
         """
-        self._cluster = id_bytes(cluster_id)
-        self._tag = cluster_tag(cluster_id)
-        self._counter = 0
+        self._cluster_id_bytes = id_bytes(cluster_id)
+        self._cluster_tag = cluster_tag(cluster_id)
+        self._nonce_counter = 0
         self._keys: dict[int, bytes] = {}
-        self._primary = 0
+        self._primary_key_id = 0
         self._ciphers: OrderedDict[tuple[int, bytes], AESGCM] = OrderedDict()
-        self._windows: OrderedDict[bytes, _ReplayWindow] = OrderedDict()
+        self._replay_windows: OrderedDict[bytes, _ReplayWindow] = OrderedDict()
         self.set_keyring(keys)
 
     def set_keyring(self, keys: Iterable[GossipKey]) -> None:
@@ -123,7 +125,7 @@ class Sealer:
                     f"gossip key {key.key_id}: {KEY_BYTES} bytes and an id up to {KEY_ID_MAX}"
                 )
         self._keys = {key.key_id: key.material for key in ring}
-        self._primary = primary[0]
+        self._primary_key_id = primary[0]
         self._ciphers.clear()
 
     def seal(self, plain: bytes, salt: bytes, key_id: int | None = None) -> bytes:
@@ -135,55 +137,59 @@ class Sealer:
             key_id: The receiver's primary key, if it is known; used when the keyring has it.
         """
         assert len(plain) >= HEADER_BYTES, "a message begins with its header"
-        self._counter += 1
-        used = key_id if key_id is not None and key_id in self._keys else self._primary
-        header = bytes((_SEALED_FORM,)) + plain[1:HEADER_BYTES]
-        cipher = self._cipher(used, header)
+        self._nonce_counter += 1
+        used_key_id = (
+            key_id if key_id is not None and key_id in self._keys else self._primary_key_id
+        )
+        header = bytes((_ENCRYPTED_FORMAT_BYTE,)) + plain[1:HEADER_BYTES]
+        cipher = self._get_cached_cipher(used_key_id, header)
         if cipher is None:
-            cipher = self._new_cipher(used, header)
-            self._cache_cipher(used, header, cipher)
-        nonce = salt + self._counter.to_bytes(8, "big")
-        prefix = _PREFIX.pack(used, self._primary, self._counter, salt)
+            cipher = self._derive_cipher(used_key_id, header)
+            self._cache_cipher(used_key_id, header, cipher)
+        nonce = salt + self._nonce_counter.to_bytes(8, "big")
+        prefix = _CIPHERTEXT_PREFIX.pack(
+            used_key_id, self._primary_key_id, self._nonce_counter, salt
+        )
         sealed = cipher.encrypt(nonce, plain[HEADER_BYTES:], self._associated_data(header, prefix))
         return header + prefix + sealed
 
     def open(self, sealed: bytes) -> Decrypted | Malformed:
         """Return the message that was sealed, or why it is to be dropped. Never raises."""
-        body_at = HEADER_BYTES + _PREFIX.size
-        if len(sealed) < body_at + _TAG_BYTES or sealed[0] != _SEALED_FORM:
+        body_at = HEADER_BYTES + _CIPHERTEXT_PREFIX.size
+        if len(sealed) < body_at + _AUTH_TAG_BYTES or sealed[0] != _ENCRYPTED_FORMAT_BYTE:
             return Malformed("not sealed")
         header, prefix = sealed[:HEADER_BYTES], sealed[HEADER_BYTES:body_at]
-        if header[1:9] != self._tag:
+        if header[1:9] != self._cluster_tag:
             return Malformed("of another cluster")
-        key_id, primary, counter, salt = _PREFIX.unpack(prefix)
+        key_id, primary, counter, salt = _CIPHERTEXT_PREFIX.unpack(prefix)
         if key_id not in self._keys:
             return Malformed(f"sealed with key {key_id}, which is not in the keyring")
-        known = self._cipher(key_id, header)
-        cipher = known or self._new_cipher(key_id, header)
+        cached = self._get_cached_cipher(key_id, header)
+        cipher = cached or self._derive_cipher(key_id, header)
         nonce = salt + counter.to_bytes(8, "big")
         try:
             plain = cipher.decrypt(nonce, sealed[body_at:], self._associated_data(header, prefix))
         except InvalidTag:
             return Malformed("its seal is broken")
-        if known is None:  # cache only after authentication, so forged senders use no memory
+        if cached is None:  # cache only after authentication, so forged senders use no memory
             self._cache_cipher(key_id, header, cipher)
-        if not self._is_new(header, counter):
+        if not self._passes_replay_check(header, counter):
             return Malformed("it was received before")
         return Decrypted(bytes((FORMAT_BYTE,)) + header[1:] + plain, primary)
 
     def _associated_data(self, header: bytes, prefix: bytes) -> bytes:
-        return self._cluster + header + prefix[:_KEY_IDS_BYTES]
+        return self._cluster_id_bytes + header + prefix[:_KEY_IDS_BYTES]
 
-    def _cipher(self, key_id: int, header: bytes) -> AESGCM | None:
+    def _get_cached_cipher(self, key_id: int, header: bytes) -> AESGCM | None:
         key = (key_id, header)
         cipher = self._ciphers.get(key)
         if cipher is not None:
             self._ciphers.move_to_end(key)
         return cipher
 
-    def _new_cipher(self, key_id: int, header: bytes) -> AESGCM:
+    def _derive_cipher(self, key_id: int, header: bytes) -> AESGCM:
         info = b"dray gossip v1" + header[9:]
-        kdf = HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=self._cluster, info=info)
+        kdf = HKDF(algorithm=SHA256(), length=KEY_BYTES, salt=self._cluster_id_bytes, info=info)
         return AESGCM(kdf.derive(self._keys[key_id]))
 
     def _cache_cipher(self, key_id: int, header: bytes, cipher: AESGCM) -> None:
@@ -191,12 +197,12 @@ class Sealer:
             self._ciphers.popitem(last=False)
         self._ciphers[(key_id, header)] = cipher
 
-    def _is_new(self, header: bytes, counter: int) -> bool:
+    def _passes_replay_check(self, header: bytes, counter: int) -> bool:
         sender, life = header[9:25], int.from_bytes(header[25:], "big")
-        window = self._windows.get(sender)
+        window = self._replay_windows.get(sender)
         if window is None or window.life < life:
-            while window is None and len(self._windows) >= SENDERS_MAX:
-                self._windows.popitem(last=False)
-            window = self._windows[sender] = _ReplayWindow(life)
-        self._windows.move_to_end(sender)
+            while window is None and len(self._replay_windows) >= SENDERS_MAX:
+                self._replay_windows.popitem(last=False)
+            window = self._replay_windows[sender] = _ReplayWindow(life)
+        self._replay_windows.move_to_end(sender)
         return window.life == life and window.take(counter)

@@ -48,19 +48,23 @@ class Handover:
             now_s: Monotonic clock.
         """
         members = tuple(view.members())
-        known = (len(members), sum(1 for _ in view.services()))
-        has_heard = (
-            known[1] > 0 if not peers else any(_is_live_peer(member, own) for member in members)
+        counts = (len(members), sum(1 for _ in view.services()))
+        has_gossip_data = (
+            counts[1] > 0 if not peers else any(_is_live_peer(member, own) for member in members)
         )
-        if not has_heard or known == self.known:
+        if not has_gossip_data or counts == self.known:
             return self
-        return replace(self, known=known, quiet_since_s=now_s)
+        return replace(self, known=counts, quiet_since_s=now_s)
 
     @property
     def ends_s(self) -> float:
         """When it ends if gossip brings nothing more, monotonic."""
-        last_s = self.begun_s + self.longest_s
-        return last_s if self.quiet_since_s is None else min(last_s, self.quiet_since_s + QUIET_S)
+        deadline_s = self.begun_s + self.longest_s
+        return (
+            deadline_s
+            if self.quiet_since_s is None
+            else min(deadline_s, self.quiet_since_s + QUIET_S)
+        )
 
 
 def _is_live_peer(member: Member, own: NodeId) -> bool:

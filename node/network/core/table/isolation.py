@@ -43,8 +43,8 @@ def local_task(address: str, template: TaskTemplate, parts: ProjectParts) -> Loc
 
     A network without a specification has its key for a name, as in endpoints, and is not internal.
     """
-    known: Mapping[str, NetworkSpec] = {spec.key: spec for spec in parts.networks}
-    specs = [known.get(attachment.network) for attachment in template.networks]
+    specs_by_key: Mapping[str, NetworkSpec] = {spec.key: spec for spec in parts.networks}
+    specs = [specs_by_key.get(attachment.network) for attachment in template.networks]
     names = {
         spec.name if spec else attachment.network
         for spec, attachment in zip(specs, template.networks, strict=True)

@@ -111,17 +111,19 @@ def service_table(
     if all(share is None for share in shares.values()):
         usable = list(dict.fromkeys(usable))  # on the stack of one machine they have one address
     arrangement = arrange_backends(places, usable[:BACKENDS_MAX])
-    targets = _assign_buckets(arrangement, shares) if facts.affinity else arrangement
+    targets = _assign_affinity_buckets(arrangement, shares) if facts.affinity else arrangement
     entries: dict[Entry, str] = {}
     if facts.vip and ":" not in facts.vip:
-        entries |= _family_entries("vip", facts.vip, targets, facts.affinity)
+        entries |= _build_dnat_entries("vip", facts.vip, targets, facts.affinity)
     for _, address in facts.static:
-        entries |= _family_entries("vip", address, targets, facts.affinity)
-    inside = tuple(filter(layout.holds, arrangement))
-    inner = _assign_buckets(inside, shares) if facts.affinity else inside
+        entries |= _build_dnat_entries("vip", address, targets, facts.affinity)
+    cluster_backends = tuple(filter(layout.holds, arrangement))
+    port_backends = (
+        _assign_affinity_buckets(cluster_backends, shares) if facts.affinity else cluster_backends
+    )
     for port in ports:
-        port_targets = [f"{address} . {port.target}" for address in inner]
-        entries |= _port_entries(
+        port_targets = [f"{address} . {port.target}" for address in port_backends]
+        entries |= _build_port_entries(
             port.protocol, port.host_ip, port.number, port_targets, is_sticky=facts.affinity
         )
     return ServiceTable(arrangement, entries)
@@ -148,7 +150,9 @@ def host_entries(held: Iterable[tuple[NodePort, str]]) -> Entries:
     entries: dict[Entry, str] = {}
     for port, task_addresses in addresses.items():
         targets = [f"{address} . {port.target}" for address in sorted(task_addresses)]
-        entries |= _port_entries(port.protocol, port.host_ip, port.number, targets, is_sticky=False)
+        entries |= _build_port_entries(
+            port.protocol, port.host_ip, port.number, targets, is_sticky=False
+        )
     return entries
 
 
@@ -200,27 +204,27 @@ def flow_addresses(views: Iterable[EndpointView], layout: Layout) -> frozenset[s
     have the same address.
     """
     views = tuple(views)
-    ended_from = EndpointStatus.LOST if has_ready(views) else EndpointStatus.GONE
+    closed_from_status = EndpointStatus.LOST if has_ready(views) else EndpointStatus.GONE
     return frozenset(
         view.endpoint.address
         for view in views
-        if view.endpoint.address and classify_endpoint(view)[0] < ended_from
+        if view.endpoint.address and classify_endpoint(view)[0] < closed_from_status
         if layout.holds(view.endpoint.address)
     )
 
 
 def arrange_backends(places: Sequence[str], usable: Sequence[str]) -> tuple[str, ...]:
     """Return the backend list for the usable addresses, moving as few as possible."""
-    left = Counter(usable)
+    remaining = Counter(usable)
     kept: list[str | None] = []
     for known in places:
-        is_wanted = left[known] > 0
+        is_wanted = remaining[known] > 0
         kept.append(known if is_wanted else None)
-        left[known] -= is_wanted
-    new = [address for address in dict.fromkeys(usable) for _ in range(left[address])]
-    for at, address in enumerate(kept):
+        remaining[known] -= is_wanted
+    new = [address for address in dict.fromkeys(usable) for _ in range(remaining[address])]
+    for index, address in enumerate(kept):
         if address is None and new:
-            kept[at] = new.pop(0)
+            kept[index] = new.pop(0)
     result: list[str | None] = [*kept, *new]
     while None in result:
         hole = result.index(None)
@@ -230,7 +234,9 @@ def arrange_backends(places: Sequence[str], usable: Sequence[str]) -> tuple[str,
     return tuple(address for address in result if address is not None)
 
 
-def _assign_buckets(addresses: Sequence[str], shares: Mapping[str, int | None]) -> tuple[str, ...]:
+def _assign_affinity_buckets(
+    addresses: Sequence[str], shares: Mapping[str, int | None]
+) -> tuple[str, ...]:
     """Assign an endpoint to each client bucket, for session affinity.
 
     A canary's traffic share becomes a share of the buckets, at least one. A larger share keeps the
@@ -269,11 +275,11 @@ def published_ports(facts: ServiceFacts) -> tuple[NodePort, ...]:
     )
 
 
-def _port_entries(
+def _build_port_entries(
     protocol: str, host_ip: str, number: int, targets: Sequence[str], *, is_sticky: bool
 ) -> dict[Entry, str]:
     family, key = _port_key(protocol, host_ip, number)
-    return _family_entries(family, key, targets, is_sticky)
+    return _build_dnat_entries(family, key, targets, is_sticky)
 
 
 def _port_key(protocol: str, host_ip: str, number: int) -> tuple[str, str]:
@@ -282,13 +288,13 @@ def _port_key(protocol: str, host_ip: str, number: int) -> tuple[str, str]:
     return "pub", f"{protocol} . {number}"
 
 
-def _family_entries(
+def _build_dnat_entries(
     family: str, key: str, targets: Sequence[str], is_sticky: bool
 ) -> dict[Entry, str]:
     if not targets:
         return {}
-    pick = picker_chain_name(family, len(targets), is_sticky=is_sticky)
-    entries = {Entry(f"{family}s", key): f"goto {pick}"}
-    for place, target in enumerate(targets):
-        entries[Entry(backend_map_name(family, place), key)] = target
+    picker_chain = picker_chain_name(family, len(targets), is_sticky=is_sticky)
+    entries = {Entry(f"{family}s", key): f"goto {picker_chain}"}
+    for backend_index, target in enumerate(targets):
+        entries[Entry(backend_map_name(family, backend_index), key)] = target
     return entries

@@ -22,12 +22,14 @@ from dray.node.network.core.table.state import Entries, Entry
 
 __all__ = ["PreviousTable"]
 
-_SET: Final = re.compile(r"^\t(?:set|map) (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
-_ELEMENTS: Final = re.compile(r"elements = \{(.*?)\}", re.DOTALL)
+_NFT_SET_PATTERN: Final = re.compile(
+    r"^\t(?:set|map) (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL
+)
+_NFT_ELEMENTS_PATTERN: Final = re.compile(r"elements = \{(.*?)\}", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
-class _Target:
+class _BackendList:
     """The backend list of one key."""
 
     places: tuple[str, ...]
@@ -39,14 +41,17 @@ class PreviousTable:
 
     def __init__(self, listing: str) -> None:
         """Read what `nft list table` printed; unknown parts are left out."""
-        sets = {match[1]: dict(_parse_elements(match[2])) for match in _SET.finditer(listing)}
+        sets = {
+            match[1]: dict(_parse_elements(match[2]))
+            for match in _NFT_SET_PATTERN.finditer(listing)
+        }
         self._members = {
             Entry(name, key): ""
             for name, elements in sets.items()
             if name in ("known", STATICS_SET) or name.startswith("net_")
             for key in elements
         }
-        self._targets: dict[Entry, _Target] = {}
+        self._backend_lists: dict[Entry, _BackendList] = {}
         for family in FAMILIES:
             for key, verdict in sets.get(f"{family}s", {}).items():
                 pick = re.fullmatch(rf"goto {family}_(pick|stick)_(\d+)", verdict)
@@ -55,13 +60,13 @@ class PreviousTable:
                     for place in range(int(pick[2]) if pick else 0)
                 ]
                 if pick and all(places):
-                    target = _Target(tuple(places), pick[1] == "stick")
-                    self._targets[Entry(f"{family}s", key)] = target
+                    target = _BackendList(tuple(places), pick[1] == "stick")
+                    self._backend_lists[Entry(f"{family}s", key)] = target
 
     def entries(self) -> Entries:
         """Return its entries for the new table."""
         entries: dict[Entry, str] = dict(self._members)
-        for entry, target in self._targets.items():
+        for entry, target in self._backend_lists.items():
             family, count = entry.name.removesuffix("s"), len(target.places)
             entries[entry] = f"goto {picker_chain_name(family, count, is_sticky=target.is_sticky)}"
             for place, backend in enumerate(target.places):
@@ -71,7 +76,9 @@ class PreviousTable:
     def addresses(self) -> frozenset[str]:
         """Return the addresses of the containers that it forwards to."""
         return frozenset(
-            _address(place) for target in self._targets.values() for place in target.places
+            _backend_address(place)
+            for target in self._backend_lists.values()
+            for place in target.places
         )
 
     def drop(self, is_gone: Callable[[str], bool], only: Iterable[Entry] | None = None) -> bool:
@@ -81,31 +88,33 @@ class PreviousTable:
             is_gone: Whether the container with an address has ended.
             only: The keys to search; None: all.
         """
-        looked_at = self._targets.keys() if only is None else self._targets.keys() & set(only)
+        candidates = (
+            self._backend_lists.keys() if only is None else self._backend_lists.keys() & set(only)
+        )
         changed = False
-        for entry in list(looked_at):
-            target = self._targets[entry]
-            kept = [place for place in target.places if not is_gone(_address(place))]
+        for entry in list(candidates):
+            target = self._backend_lists[entry]
+            kept = [place for place in target.places if not is_gone(_backend_address(place))]
             if len(kept) == len(target.places):
                 continue
             changed = True
             if not kept:
-                del self._targets[entry]
+                del self._backend_lists[entry]
                 continue
             # Spreads the clients of the missing endpoints over the others.
             count = len(target.places) if target.is_sticky else len(kept)
             places = tuple(kept[place % len(kept)] for place in range(count))
-            self._targets[entry] = _Target(places, target.is_sticky)
+            self._backend_lists[entry] = _BackendList(places, target.is_sticky)
         return changed
 
 
 def _parse_elements(body: str) -> Iterator[tuple[str, str]]:
-    match = _ELEMENTS.search(body)
+    match = _NFT_ELEMENTS_PATTERN.search(body)
     for element in match[1].split(",") if match else ():
         key, _, value = " ".join(element.split()).partition(" : ")
         if key:
             yield key, value
 
 
-def _address(place: str) -> str:
+def _backend_address(place: str) -> str:
     return place.partition(" ")[0]

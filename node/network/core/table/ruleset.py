@@ -65,7 +65,9 @@ BASE_CHAINS: Final = frozenset(
 )  # fmt: skip
 BACKENDS_MAX: Final = 1_024  # balanced endpoints of one service
 AFFINITY_BUCKETS: Final = 64  # buckets of clients of a service with session affinity
-_STICKY_SEED: Final = 0x64726179  # the same on all nodes, so that they pick the same endpoint
+_AFFINITY_HASH_SEED: Final = (
+    0x64726179  # the same on all nodes, so that they pick the same endpoint
+)
 
 # By family: type of the key, the packet's key, type of the value, a match that must come first.
 FAMILIES: Final = {
@@ -108,12 +110,12 @@ class Layout:
 
     def holds(self, address: str) -> bool:
         """Return whether an IPv4 address is in the cluster's container range."""
-        first, last = _bounds(self.range_cidr)
+        first, last = _cidr_bounds(self.range_cidr)
         return first <= _address_to_int(address) <= last
 
     def is_own(self, address: str) -> bool:
         """Return whether an IPv4 address is one of this node's subnet."""
-        first, last = _bounds(self.subnet)
+        first, last = _cidr_bounds(self.subnet)
         return first <= _address_to_int(address) <= last
 
     @property
@@ -128,7 +130,7 @@ def _address_to_int(address: str) -> int:
 
 
 @functools.lru_cache(maxsize=16)
-def _bounds(cidr: str) -> tuple[int, int]:
+def _cidr_bounds(cidr: str) -> tuple[int, int]:
     network = ipaddress.ip_network(cidr)
     return int(network[0]), int(network[-1])
 
@@ -182,7 +184,7 @@ def _filter_chains(layout: Layout) -> list[str]:
         # A service without endpoints, or an address that no node has: `plan` routes both here.
         f"ip daddr != {layout.subnet} goto deny",
         # Published ports are open to everybody, also to containers of other networks.
-        f"ct status dnat {_is_published(layout)} accept",
+        f"ct status dnat {_published_port_match(layout)} accept",
         f'iifname "{TUNNEL}" ip saddr @gateways accept',  # a peer, also for its published ports
         f"ip saddr {layout.range_cidr} ip daddr vmap @locals",
         "drop",
@@ -299,14 +301,14 @@ def _nat_chains(layout: Layout) -> list[str]:
         f"ip saddr . ip daddr @selves ct status dnat snat to {layout.gateway}",
         # Replies must come back through this node, which has the translation.
         f'oifname "{TUNNEL}" ip saddr != {layout.range_cidr} snat to {layout.gateway}',
-        f'oifname "{TUNNEL}" ct status dnat {_is_published(layout)} snat to {layout.gateway}',
+        f'oifname "{TUNNEL}" ct status dnat {_published_port_match(layout)} snat to {layout.gateway}',
         f"oifname {devices} ip saddr 127.0.0.0/8 snat to {layout.gateway}",
         f"ip saddr {layout.subnet} oifname != {devices} ip daddr != {layout.range_cidr} masquerade",
         "}",
     ]
 
 
-def _is_published(layout: Layout) -> str:
+def _published_port_match(layout: Layout) -> str:
     """Return the match of packets to published ports, in contrast to services' addresses."""
     original = "ct original ip daddr"
     return f"{original} != {layout.vip_range_cidr} {original} != @{STATICS_SET}"
@@ -329,7 +331,7 @@ def conntrack_timeout_commands(layout: Layout, timeouts_s: Mapping[str, int]) ->
         for state, seconds in {**timeouts_s, "time_wait": 1, "close": 1}.items()
     )
     to_cluster = f"ip daddr {{ {layout.range_cidr}, {layout.vip_range_cidr} }}"
-    published = f"ct status dnat {_is_published(layout)}"
+    published = f"ct status dnat {_published_port_match(layout)}"
     matches = (
         ("pre", to_cluster),
         ("pre", f"ip daddr @{STATICS_SET}"),
@@ -377,7 +379,7 @@ def picker_chain_commands(family: str, places: int, *, is_sticky: bool) -> list[
     """Return the commands that add the chain that picks one of `places` backends."""
     name = picker_chain_name(family, places, is_sticky=is_sticky)
     index = (
-        f"jhash ip saddr mod {places} seed {_STICKY_SEED:#x}"
+        f"jhash ip saddr mod {places} seed {_AFFINITY_HASH_SEED:#x}"
         if is_sticky
         else f"numgen random mod {places}"
     )
@@ -402,11 +404,11 @@ def group_chain_commands(name: str, networks: tuple[str, ...]) -> list[str]:
         name: See `TableState.group`.
         networks: Sets of the networks' addresses.
     """
-    is_asking = name.startswith("ask_")
-    match, verdict = ("daddr", "goto balance") if is_asking else ("saddr", "accept")
+    is_client_chain = name.startswith("ask_")
+    match, verdict = ("daddr", "goto balance") if is_client_chain else ("saddr", "accept")
     return [
         f"add chain ip {TABLE} {name}",
         f"flush chain ip {TABLE} {name}",
         *(f"add rule ip {TABLE} {name} ip {match} @{network} {verdict}" for network in networks),
-        *([] if is_asking else [f"add rule ip {TABLE} {name} goto refuse"]),
+        *([] if is_client_chain else [f"add rule ip {TABLE} {name} goto refuse"]),
     ]

@@ -30,8 +30,8 @@ from dray.node.network.core.table.ruleset import (
 __all__ = ["ELEMENTS_PER_COMMAND", "Entries", "Entry", "TableState", "group_name", "network_name"]
 
 ELEMENTS_PER_COMMAND: Final = 1_000
-_DEFERRED: Final = "known"
-_NAME_DIGITS: Final = 12  # 48 bits, so that networks do not share a name by chance
+_DEFERRED_SET_NAME: Final = "known"
+_NAME_HASH_DIGITS: Final = 12  # 48 bits, so that networks do not share a name by chance
 
 
 class Entry(NamedTuple):
@@ -51,16 +51,16 @@ Entries = Mapping[Entry, str]
 @functools.lru_cache(maxsize=1_024)  # called for every endpoint of a changed service
 def network_name(network: str) -> str:
     """Return the set that holds the addresses of a Compose network, by its full name."""
-    return f"net_{_digest(network)}"
+    return f"net_{_short_hash(network)}"
 
 
 def group_name(kind: str, networks: Iterable[str]) -> str:
     """Return the chain for containers on exactly these networks; see `TableState.group`."""
-    return f"{kind}_{_digest(chr(0).join(sorted(networks)))}"
+    return f"{kind}_{_short_hash(chr(0).join(sorted(networks)))}"
 
 
-def _digest(text: str) -> str:
-    return hashlib.sha256(text.encode()).hexdigest()[:_NAME_DIGITS]
+def _short_hash(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:_NAME_HASH_DIGITS]
 
 
 class TableState:
@@ -69,17 +69,17 @@ class TableState:
     def __init__(self, layout: Layout) -> None:
         """Start empty, with nothing written."""
         self._layout = layout
-        self._wanted: dict[Entry, dict[str, str]] = {}
-        self._effective: dict[Entry, str] = {}  # the value of the first owner
-        self._owned: dict[str, Entries] = {}
-        self._groups: dict[str, tuple[str, ...]] = {}
-        self._shared: set[Entry] = set()  # wanted by several owners
-        self._dirty: dict[Entry, None] = {}  # since the last write, in order
-        self._deferred: dict[Entry, None] = {}  # left out of a rebuild, for the next write
-        self._applied: dict[Entry, str | None] = {}
-        self._declared: set[str] = set()
-        self._pending: dict[Entry, str | None] = {}  # changes in the latest transaction
-        self._pending_names: set[str] = set()
+        self._owner_values_by_entry: dict[Entry, dict[str, str]] = {}
+        self._effective_values: dict[Entry, str] = {}  # the value of the first owner
+        self._entries_by_owner: dict[str, Entries] = {}
+        self._network_sets_by_chain: dict[str, tuple[str, ...]] = {}
+        self._multi_owner_entries: set[Entry] = set()  # wanted by several owners
+        self._dirty_entries: dict[Entry, None] = {}  # since the last write, in order
+        self._deferred_entries: dict[Entry, None] = {}  # left out of a rebuild, for the next write
+        self._applied_values: dict[Entry, str | None] = {}
+        self._declared_objects: set[str] = set()
+        self._pending_values: dict[Entry, str | None] = {}  # changes in the latest transaction
+        self._pending_objects: set[str] = set()
 
     @property
     def layout(self) -> Layout:
@@ -88,34 +88,34 @@ class TableState:
 
     def put(self, owner: str, entries: Entries) -> None:
         """Replace all entries of an owner; without any it is forgotten."""
-        before = self._owned.get(owner, {})
+        before = self._entries_by_owner.get(owner, {})
         for entry in sorted(before.keys() - entries.keys()):
-            wanted = self._wanted[entry]
+            wanted = self._owner_values_by_entry[entry]
             del wanted[owner]
             if wanted:
-                self._effective[entry] = wanted[min(wanted)]
+                self._effective_values[entry] = wanted[min(wanted)]
             else:
-                del self._wanted[entry], self._effective[entry]
+                del self._owner_values_by_entry[entry], self._effective_values[entry]
             if len(wanted) < 2:
-                self._shared.discard(entry)
-            self._dirty[entry] = None
+                self._multi_owner_entries.discard(entry)
+            self._dirty_entries[entry] = None
         for entry, value in entries.items():
             if before.get(entry) != value:
-                wanted = self._wanted.setdefault(entry, {})
+                wanted = self._owner_values_by_entry.setdefault(entry, {})
                 wanted[owner] = value
                 if len(wanted) > 1:
-                    self._shared.add(entry)
+                    self._multi_owner_entries.add(entry)
                     value = wanted[min(wanted)]
-                self._effective[entry] = value
-                self._dirty[entry] = None
+                self._effective_values[entry] = value
+                self._dirty_entries[entry] = None
         if entries:
-            self._owned[owner] = entries
+            self._entries_by_owner[owner] = entries
         else:
-            self._owned.pop(owner, None)
+            self._entries_by_owner.pop(owner, None)
 
     def owners(self) -> frozenset[str]:
         """Return the owners that have entries."""
-        return frozenset(self._owned)
+        return frozenset(self._entries_by_owner)
 
     def group(self, kind: str, networks: tuple[str, ...]) -> str:
         """Return the chain for containers on these Compose networks; it is made when it is used.
@@ -125,12 +125,16 @@ class TableState:
             networks: Full names.
         """
         name = group_name(kind, networks)
-        self._groups[name] = tuple(network_name(network) for network in sorted(networks))
+        self._network_sets_by_chain[name] = tuple(
+            network_name(network) for network in sorted(networks)
+        )
         return name
 
     def contested(self) -> dict[Entry, tuple[str, ...]]:
         """Return every entry that owners want with different values, with the owners in order."""
-        owners_by_entry = {entry: self._wanted[entry] for entry in self._shared}
+        owners_by_entry = {
+            entry: self._owner_values_by_entry[entry] for entry in self._multi_owner_entries
+        }
         return {
             entry: tuple(sorted(wanted))
             for entry, wanted in owners_by_entry.items()
@@ -139,11 +143,11 @@ class TableState:
 
     def value(self, entry: Entry) -> str | None:
         """Return what an entry should be; None: it should not be there."""
-        return self._effective.get(entry)
+        return self._effective_values.get(entry)
 
     def change_text(self) -> str:
         """Return the transaction from what was last written to what is wanted; empty: nothing."""
-        return self._diff_commands(self._dirty)
+        return self._diff_commands(self._dirty_entries)
 
     def rebuild_text(self, layout: Layout | None = None) -> str:
         """Return the transaction that replaces the whole table, whatever is there.
@@ -155,18 +159,24 @@ class TableState:
             layout: New addresses to build it around; None: the same ones.
         """
         self._layout = layout or self._layout
-        self._applied, self._declared = {}, set()
-        self._deferred = {entry: None for entry in self._wanted if entry.name == _DEFERRED}
-        self._dirty = {entry: None for entry in self._wanted if entry.name != _DEFERRED}
+        self._applied_values, self._declared_objects = {}, set()
+        self._deferred_entries = {
+            entry: None for entry in self._owner_values_by_entry if entry.name == _DEFERRED_SET_NAME
+        }
+        self._dirty_entries = {
+            entry: None for entry in self._owner_values_by_entry if entry.name != _DEFERRED_SET_NAME
+        }
         return (
-            "\n".join(base_table_commands(self._layout)) + "\n" + self._diff_commands(self._dirty)
+            "\n".join(base_table_commands(self._layout))
+            + "\n"
+            + self._diff_commands(self._dirty_entries)
         )
 
     def _diff_commands(self, entries: Iterable[Entry]) -> str:
-        gone: defaultdict[str, list[str]] = defaultdict(list)
-        new: defaultdict[str, list[str]] = defaultdict(list)
+        deletions: defaultdict[str, list[str]] = defaultdict(list)
+        additions: defaultdict[str, list[str]] = defaultdict(list)
         sent: dict[Entry, str | None] = {}
-        applied, served = self._applied, self._effective
+        applied, served = self._applied_values, self._effective_values
         for entry in entries:  # tens of thousands
             old, wanted = applied.get(entry), served.get(entry)
             if old == wanted:
@@ -174,35 +184,37 @@ class TableState:
             name, key = entry
             sent[entry] = wanted
             if old is not None:
-                gone[name].append(f"{key} : {old}" if old else key)
+                deletions[name].append(f"{key} : {old}" if old else key)
             if wanted is not None:
-                new[name].append(f"{key} : {wanted}" if wanted else key)
-        self._pending, self._pending_names = sent, set()
-        if not gone and not new:
+                additions[name].append(f"{key} : {wanted}" if wanted else key)
+        self._pending_values, self._pending_objects = sent, set()
+        if not deletions and not additions:
             return ""
-        lines = self._missing_structures(new.keys())
-        lines += _element_commands("delete", gone)
-        lines += _element_commands("add", new)
+        lines = self._declare_missing_objects(additions.keys())
+        lines += _element_commands("delete", deletions)
+        lines += _element_commands("add", additions)
         return "\n".join(lines) + "\n"
 
     def written(self) -> None:
         """Record that the latest transaction was applied."""
-        self._declared |= self._pending_names
-        self._applied |= self._pending
-        for entry in [entry for entry, value in self._pending.items() if value is None]:
-            del self._applied[entry]
-        self._dirty, self._deferred = self._deferred, {}
-        self._pending, self._pending_names = {}, set()
+        self._declared_objects |= self._pending_objects
+        self._applied_values |= self._pending_values
+        for entry in [entry for entry, value in self._pending_values.items() if value is None]:
+            del self._applied_values[entry]
+        self._dirty_entries, self._deferred_entries = self._deferred_entries, {}
+        self._pending_values, self._pending_objects = {}, set()
 
-    def _missing_structures(self, names: Set[str]) -> list[str]:
+    def _declare_missing_objects(self, names: Set[str]) -> list[str]:
         lines: list[str] = []
-        for name, commands in self._structures(names, set(self._pending.values())):
-            if name not in self._declared and name not in self._pending_names:
-                self._pending_names.add(name)
+        for name, commands in self._referenced_objects(names, set(self._pending_values.values())):
+            if name not in self._declared_objects and name not in self._pending_objects:
+                self._pending_objects.add(name)
                 lines += commands
         return lines
 
-    def _structures(self, names: Set[str], values: Set[str | None]) -> list[tuple[str, list[str]]]:
+    def _referenced_objects(
+        self, names: Set[str], values: Set[str | None]
+    ) -> list[tuple[str, list[str]]]:
         """Return the sets, maps and chains that entries refer to, with the commands that add them.
 
         Args:
@@ -215,14 +227,17 @@ class TableState:
             if value is not None and value.startswith("goto ")
         }
         networks = {n for n in names if n.startswith("net_")}
-        networks |= {n for target in targets for n in self._groups.get(target, ())}
+        networks |= {n for target in targets for n in self._network_sets_by_chain.get(target, ())}
         structures = [(name, network_set_commands(name)) for name in sorted(networks)]
         structures += [
-            (target, group_chain_commands(target, self._groups[target]))
-            for target in sorted(targets & self._groups.keys())
+            (target, group_chain_commands(target, self._network_sets_by_chain[target]))
+            for target in sorted(targets & self._network_sets_by_chain.keys())
         ]
-        picks = [_parse_picker_name(target) for target in sorted(targets - self._groups.keys())]
-        places = {(family, place) for family, count, _ in picks for place in range(count)}
+        pickers = [
+            _parse_picker_name(target)
+            for target in sorted(targets - self._network_sets_by_chain.keys())
+        ]
+        places = {(family, place) for family, count, _ in pickers for place in range(count)}
         places |= {place for name in names if (place := _parse_backend_map_name(name)) is not None}
         structures += [
             (f"{family}_{place}", backend_map_commands(family, place))
@@ -231,7 +246,7 @@ class TableState:
         structures += [
             (target, picker_chain_commands(family, count, is_sticky=is_sticky))
             for target, (family, count, is_sticky) in zip(
-                sorted(targets - self._groups.keys()), picks, strict=True
+                sorted(targets - self._network_sets_by_chain.keys()), pickers, strict=True
             )
         ]
         return structures
