@@ -59,12 +59,12 @@ class Mirror:
         self._clock = clock
         self._rng = rng
         self._log = log
-        self._view = StoreTables()
+        self._store_tables = StoreTables()
         self._revision = StoreRevision(0)
-        self._changed = asyncio.Event()
+        self._change_event = asyncio.Event()
         self._restore_detected = asyncio.Event()
-        self._expected: dict[str, tuple[bytes, Assignment]] = {}
-        self._logged_damage: dict[str, StoreRevision] = {}
+        self._expected_assignments: dict[str, tuple[bytes, Assignment]] = {}
+        self._logged_damage_revisions: dict[str, StoreRevision] = {}
 
     @property
     def revision(self) -> StoreRevision:
@@ -82,7 +82,7 @@ class Mirror:
             raise Unavailable(
                 "this scheduler has not read the store yet", hint="is etcd reachable?"
             )
-        return self._view.snapshot(self._revision)
+        return self._store_tables.snapshot(self._revision)
 
     async def wait_changed(self, after: StoreRevision) -> Snapshot:
         """Wait until the copy is at another revision than `after`, and return it.
@@ -90,7 +90,7 @@ class Mirror:
         It may be a lower one: the store was restored from a backup.
         """
         while self._revision == after or not self._revision:
-            await self._changed.wait()
+            await self._change_event.wait()
         return self.snapshot
 
     async def rest(self, seen: StoreRevision, clock: Clock, least_s: float, most_s: float) -> None:
@@ -107,19 +107,19 @@ class Mirror:
         """
         started_s = clock.monotonic_s()
         changed = asyncio.ensure_future(self._wait_for_other_revision(seen))
-        ended = asyncio.ensure_future(sleep_in_step(clock, most_s))
+        timeout_task = asyncio.ensure_future(sleep_in_step(clock, most_s))
         try:
-            await asyncio.wait({changed, ended}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({changed, timeout_task}, return_when=asyncio.FIRST_COMPLETED)
         finally:
             changed.cancel()
-            ended.cancel()
-        left_s = started_s + least_s - clock.monotonic_s()
-        if left_s > 0:
-            await clock.sleep(left_s)
+            timeout_task.cancel()
+        remaining_s = started_s + least_s - clock.monotonic_s()
+        if remaining_s > 0:
+            await clock.sleep(remaining_s)
 
     async def _wait_for_other_revision(self, revision: StoreRevision) -> None:
         while self._revision == revision:
-            await self._changed.wait()
+            await self._change_event.wait()
 
     async def wait_revision(self, revision: StoreRevision) -> None:
         """Wait until the copy holds what was committed at `revision`.
@@ -127,7 +127,7 @@ class Mirror:
         The caller sets the timeout.
         """
         while self._revision < revision:
-            await self._changed.wait()
+            await self._change_event.wait()
 
     def expect(self, key: str, value: bytes, assignment: Assignment) -> None:
         """Announce an assignment that is about to be written, so that it need not be decoded again.
@@ -137,9 +137,9 @@ class Mirror:
             value: Its bytes; if the watch delivers different ones, they are decoded as usual.
             assignment: What they hold; its mod revision is ignored.
         """
-        if len(self._expected) >= EXPECTED_MAX:
-            self._expected.clear()
-        self._expected[key] = (value, assignment)
+        if len(self._expected_assignments) >= EXPECTED_MAX:
+            self._expected_assignments.clear()
+        self._expected_assignments[key] = (value, assignment)
 
     def check_revision(self, revision: StoreRevision, before: StoreRevision) -> None:
         """Detect a restore from backup by comparing a response's revision with the copy's.
@@ -159,7 +159,7 @@ class Mirror:
                 reason=f"{before} was seen before",
                 hint="etcd was restored from a backup",
             )
-            self._publish(StoreTables(), StoreRevision(0))
+            self._publish_tables(StoreTables(), StoreRevision(0))
             self._restore_detected.set()
 
     async def run(self) -> None:
@@ -173,9 +173,9 @@ class Mirror:
         failures = 0
         while True:
             try:
-                revision = await self._list()
+                revision = await self._reload_from_store()
                 failures = 0
-                await self._follow(revision)
+                await self._watch_until_restore(revision)
             except Compacted as error:
                 self._log.warning("store is listed again", error=str(error))
             except (Unavailable, DeadlineExceeded) as error:
@@ -184,18 +184,18 @@ class Mirror:
                     self._log.warning("store cannot be listed", error=str(error))
                 await self._clock.sleep(_RELIST_BACKOFF.delay_s(failures, self._rng))
 
-    async def _list(self) -> StoreRevision:
+    async def _reload_from_store(self) -> StoreRevision:
         """Replace the copy by what the store holds now."""
         start_s = self._clock.monotonic_s()
         self._restore_detected.clear()
         listing = await self._store.list(ROOT)
         changes = tuple(Change(item.key, item) for item in listing.items)
         view = StoreTables()
-        view.apply(await self._decode(changes))
+        view.apply(await self._decode_changes(changes))
         if not view.has_cluster:
-            is_gone = any(item.key == MOVED for item in listing.items)
-            raise _migrated_error() if is_gone else _no_cluster_error()
-        self._publish(view, listing.revision)
+            has_migrated = any(item.key == MOVED for item in listing.items)
+            raise _migrated_error() if has_migrated else _no_cluster_error()
+        self._publish_tables(view, listing.revision)
         self._log.info(
             "store listed",
             revision=listing.revision,
@@ -204,18 +204,18 @@ class Mirror:
         )
         return listing.revision
 
-    async def _follow(self, revision: StoreRevision) -> None:
+    async def _watch_until_restore(self, revision: StoreRevision) -> None:
         """Apply every change, until the watch ends or a restore is detected."""
-        following = asyncio.create_task(self._watch_changes(revision), name="store watch")
-        older = asyncio.create_task(self._restore_detected.wait(), name="store went back")
+        watch_task = asyncio.create_task(self._watch_changes(revision), name="store watch")
+        restore_task = asyncio.create_task(self._restore_detected.wait(), name="store went back")
         try:
-            await asyncio.wait({following, older}, return_when=asyncio.FIRST_COMPLETED)
-            if following.done():
-                following.result()
+            await asyncio.wait({watch_task, restore_task}, return_when=asyncio.FIRST_COMPLETED)
+            if watch_task.done():
+                watch_task.result()
         finally:
-            following.cancel()
-            older.cancel()
-            await asyncio.wait({following, older})
+            watch_task.cancel()
+            restore_task.cancel()
+            await asyncio.wait({watch_task, restore_task})
 
     async def _watch_changes(self, revision: StoreRevision) -> None:
         async with self._store.watch(ROOT, after=revision) as watch:
@@ -225,49 +225,49 @@ class Mirror:
 
     async def _apply_changes(self, changes: Changes) -> None:
         """Apply the changes of one revision together."""
-        decoded = await self._decode(changes.changes)
+        decoded = await self._decode_changes(changes.changes)
         if not self._restore_detected.is_set():
-            self._view.apply(decoded)
-            if not self._view.has_cluster:
-                self._publish(StoreTables(), StoreRevision(0))
+            self._store_tables.apply(decoded)
+            if not self._store_tables.has_cluster:
+                self._publish_tables(StoreTables(), StoreRevision(0))
                 raise _migrated_error()
-            self._publish(self._view, changes.revision)
+            self._publish_tables(self._store_tables, changes.revision)
 
-    async def _decode(self, changes: tuple[Change, ...]) -> list[DecodedChange]:
+    async def _decode_changes(self, changes: tuple[Change, ...]) -> list[DecodedChange]:
         """Decode values, yielding to other tasks in between."""
         result: list[DecodedChange] = []
-        turn_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
+        yield_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
         for change in changes:
-            decoded = self._take_expected(change) or decode_change(change)
+            decoded = self._take_expected_assignment(change) or decode_change(change)
             if decoded is not None:
                 result.append(decoded)
                 if decoded.damage:
                     self._log_damage(decoded)
-            if self._clock.monotonic_s() >= turn_at_s:
+            if self._clock.monotonic_s() >= yield_at_s:
                 await self._clock.sleep(0)
-                turn_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
+                yield_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S
         return result
 
     def _log_damage(self, change: DecodedChange) -> None:
         """Log a value that cannot be read, once per write."""
         revision = change.item.mod_revision if change.item else StoreRevision(0)
-        if self._logged_damage.get(change.name) != revision:
-            self._logged_damage[change.name] = revision
+        if self._logged_damage_revisions.get(change.name) != revision:
+            self._logged_damage_revisions[change.name] = revision
             self._log.error("stored value damaged", reason=change.damage, revision=revision)
 
-    def _take_expected(self, change: Change) -> DecodedChange | None:
+    def _take_expected_assignment(self, change: Change) -> DecodedChange | None:
         """Return a change that `expect` announced; None if it did not, or the bytes differ."""
-        value, assignment = self._expected.pop(change.key, (b"", None))
+        value, assignment = self._expected_assignments.pop(change.key, (b"", None))
         if assignment is None or change.item is None or change.item.value != value:
             return None
         key = ParsedKey(Kind.ASSIGNMENT, (assignment.node_id,))
         updated = replace(assignment, mod_revision=change.item.mod_revision)
         return DecodedChange(key, change.key, change.item, updated)
 
-    def _publish(self, view: StoreTables, revision: StoreRevision) -> None:
-        self._view = view
+    def _publish_tables(self, view: StoreTables, revision: StoreRevision) -> None:
+        self._store_tables = view
         self._revision = revision
-        event, self._changed = self._changed, asyncio.Event()
+        event, self._change_event = self._change_event, asyncio.Event()
         event.set()
 
 

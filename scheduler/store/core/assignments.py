@@ -48,17 +48,17 @@ from dray.names import ID_LENGTH, ClusterId, NodeId, TaskId
 __all__ = ["TASKS_MAX", "DamagedValue", "pack_assignment", "unpack_assignment"]
 
 TASKS_MAX: Final = 65_535  # tasks of one service on one node; a node has 508 addresses
-_FORM: Final = 1
-_FORM_WITH_DEVICES: Final = 2
-_FORMS: Final = (bytes([_FORM]), bytes([_FORM_WITH_DEVICES]))
-_HEADER: Final = struct.Struct(f"<B{ID_LENGTH}s{ID_LENGTH}sIQH")
-_LENGTH: Final = struct.Struct("<H")
-_COUNTS: Final = struct.Struct("<HH")
-_VARIANT: Final = struct.Struct("<QIQB")
-_DEVICES: Final = struct.Struct("<IB")
-_IDS = re.compile(r"(?:[a-z2-7]{25}[aeimquy4])*", re.ASCII)
+_FORMAT_V1: Final = 1
+_FORMAT_WITH_DEVICES: Final = 2
+_KNOWN_FORMAT_BYTES: Final = (bytes([_FORMAT_V1]), bytes([_FORMAT_WITH_DEVICES]))
+_ASSIGNMENT_HEADER: Final = struct.Struct(f"<B{ID_LENGTH}s{ID_LENGTH}sIQH")
+_LENGTH_PREFIX: Final = struct.Struct("<H")
+_TASK_AND_VARIANT_COUNTS: Final = struct.Struct("<HH")
+_TASK_VARIANT_STRUCT: Final = struct.Struct("<QIQB")
+_DEVICE_LIST_HEADER: Final = struct.Struct("<IB")
+_CONCATENATED_IDS_PATTERN = re.compile(r"(?:[a-z2-7]{25}[aeimquy4])*", re.ASCII)
 
-_Variant = tuple[ServiceRevision, Epoch, bool]
+_TaskVariant = tuple[ServiceRevision, Epoch, bool]
 
 
 class DamagedValue(DrayError):
@@ -85,8 +85,8 @@ def pack_assignment(assignment: Assignment) -> bytes:
     devices = b"".join(
         [_pack_devices(number, task) for number, task in enumerate(tasks) if task.gpu_ids]
     )
-    head = _HEADER.pack(
-        _FORM_WITH_DEVICES if devices else _FORM,
+    head = _ASSIGNMENT_HEADER.pack(
+        _FORMAT_WITH_DEVICES if devices else _FORMAT_V1,
         assignment.cluster_id.encode(),
         assignment.node_id.encode(),
         assignment.epoch.generation,
@@ -95,7 +95,7 @@ def pack_assignment(assignment: Assignment) -> bytes:
     )
     parts = [head, *(_pack_service(key, group) for key, group in groups)]
     if devices:
-        parts += [_LENGTH.pack(sum(bool(task.gpu_ids) for task in tasks)), devices]
+        parts += [_LENGTH_PREFIX.pack(sum(bool(task.gpu_ids) for task in tasks)), devices]
     return b"".join(parts)
 
 
@@ -109,31 +109,35 @@ def unpack_assignment(data: bytes, mod_revision: StoreRevision) -> Assignment:
     Raises:
         DamagedValue: The bytes are malformed, or from a newer version of dray.
     """
-    if data[:1] not in _FORMS:
+    if data[:1] not in _KNOWN_FORMAT_BYTES:
         raise DamagedValue(
-            f"an assignment of {len(data)} bytes is not in form {_FORM} or {_FORM_WITH_DEVICES}",
+            f"an assignment of {len(data)} bytes is not in form {_FORMAT_V1} or {_FORMAT_WITH_DEVICES}",
             hint="this version of dray cannot read it; upgrade this scheduler",
         )
     try:
-        _, cluster_id, node_id, generation, create_revision, services = _HEADER.unpack_from(data)
+        _, cluster_id, node_id, generation, create_revision, services = (
+            _ASSIGNMENT_HEADER.unpack_from(data)
+        )
         ids = _unpack_ids(cluster_id + node_id, 2)
-        at = _HEADER.size
+        offset = _ASSIGNMENT_HEADER.size
         tasks: list[TaskAssignment] = []
         for _ in range(services):
-            at, group = _unpack_service(data, at)
+            offset, group = _unpack_service(data, offset)
             tasks += group
-        if data[0] == _FORM_WITH_DEVICES:
-            at, devices = _unpack_devices(data, at)
+        if data[0] == _FORMAT_WITH_DEVICES:
+            offset, devices = _unpack_devices(data, offset)
             for number, gpu_ids in devices.items():
                 tasks[number] = replace(tasks[number], gpu_ids=gpu_ids)
     except (struct.error, ValueError, IndexError) as error:
         raise DamagedValue(f"{len(data)} bytes that are not an assignment: {error}") from error
-    if at != len(data):
-        raise DamagedValue(f"an assignment of {at} bytes is followed by {len(data) - at} others")
+    if offset != len(data):
+        raise DamagedValue(
+            f"an assignment of {offset} bytes is followed by {len(data) - offset} others"
+        )
     return Assignment(
         ClusterId(ids[0]),
         NodeId(ids[1]),
-        _epoch(generation, create_revision),
+        _intern_epoch(generation, create_revision),
         mod_revision,
         tuple(tasks),
     )
@@ -143,20 +147,20 @@ def _pack_service(key: ServiceKey, tasks: list[TaskAssignment]) -> bytes:
     """Encode the tasks of one service."""
     count = len(tasks)
     assert count <= TASKS_MAX, f"{count} tasks of {key}"
-    variants: dict[_Variant, int] = {}
+    variants: dict[_TaskVariant, int] = {}
     columns = [
         variants.setdefault((task.service_revision, task.epoch, task.stop), len(variants))
         for task in tasks
     ]
     project, service = key.project.encode(), key.service.encode()
     parts = [
-        _LENGTH.pack(len(project)),
+        _LENGTH_PREFIX.pack(len(project)),
         project,
-        _LENGTH.pack(len(service)),
+        _LENGTH_PREFIX.pack(len(service)),
         service,
-        _COUNTS.pack(count, len(variants)),
+        _TASK_AND_VARIANT_COUNTS.pack(count, len(variants)),
         *(
-            _VARIANT.pack(revision, epoch.generation, epoch.create_revision, stop)
+            _TASK_VARIANT_STRUCT.pack(revision, epoch.generation, epoch.create_revision, stop)
             for revision, epoch, stop in variants
         ),
         struct.pack(f"<{count}I", *[task.slot.slot for task in tasks]),
@@ -167,74 +171,78 @@ def _pack_service(key: ServiceKey, tasks: list[TaskAssignment]) -> bytes:
     return b"".join(parts)
 
 
-def _unpack_service(data: bytes, at: int) -> tuple[int, list[TaskAssignment]]:
+def _unpack_service(data: bytes, offset: int) -> tuple[int, list[TaskAssignment]]:
     """Decode the tasks of one service; return the next offset and the tasks."""
-    at, project = _unpack_name(data, at)
-    at, service = _unpack_name(data, at)
-    count, n_variants = _COUNTS.unpack_from(data, at)
-    at += _COUNTS.size
+    offset, project = _unpack_name(data, offset)
+    offset, service = _unpack_name(data, offset)
+    count, n_variants = _TASK_AND_VARIANT_COUNTS.unpack_from(data, offset)
+    offset += _TASK_AND_VARIANT_COUNTS.size
     variants = []
     for _ in range(n_variants):
-        revision, generation, create_revision, stop = _VARIANT.unpack_from(data, at)
-        variants.append((ServiceRevision(revision), _epoch(generation, create_revision), stop != 0))
-        at += _VARIANT.size
-    slots = struct.unpack_from(f"<{count}I", data, at)
-    at += 4 * count
-    ids = _unpack_ids(data[at : at + ID_LENGTH * count], count)
-    at += ID_LENGTH * count
+        revision, generation, create_revision, stop = _TASK_VARIANT_STRUCT.unpack_from(data, offset)
+        variants.append(
+            (ServiceRevision(revision), _intern_epoch(generation, create_revision), stop != 0)
+        )
+        offset += _TASK_VARIANT_STRUCT.size
+    slots = struct.unpack_from(f"<{count}I", data, offset)
+    offset += 4 * count
+    ids = _unpack_ids(data[offset : offset + ID_LENGTH * count], count)
+    offset += ID_LENGTH * count
     if n_variants == 1:
-        of_tasks = variants * count
+        task_variants = variants * count
     else:
-        of_tasks = [variants[number] for number in struct.unpack_from(f"<{count}H", data, at)]
-        at += 2 * count
-    return at, [
+        task_variants = [
+            variants[number] for number in struct.unpack_from(f"<{count}H", data, offset)
+        ]
+        offset += 2 * count
+    return offset, [
         TaskAssignment(TaskId(task_id), SlotKey(project, service, slot), *variant)
-        for task_id, slot, variant in zip(ids, slots, of_tasks, strict=True)
+        for task_id, slot, variant in zip(ids, slots, task_variants, strict=True)
     ]
 
 
 def _pack_devices(number: int, task: TaskAssignment) -> bytes:
     """Return the bytes of a task's devices."""
-    parts = [_DEVICES.pack(number, len(task.gpu_ids))]
+    parts = [_DEVICE_LIST_HEADER.pack(number, len(task.gpu_ids))]
     for device_id in task.gpu_ids:
         text = device_id.encode()
-        parts += [_LENGTH.pack(len(text)), text]
+        parts += [_LENGTH_PREFIX.pack(len(text)), text]
     return b"".join(parts)
 
 
-def _unpack_devices(data: bytes, at: int) -> tuple[int, dict[int, tuple[str, ...]]]:
+def _unpack_devices(data: bytes, offset: int) -> tuple[int, dict[int, tuple[str, ...]]]:
     """Return the next offset, and the devices of each task by its index."""
-    (count,) = _LENGTH.unpack_from(data, at)
-    at += _LENGTH.size
+    (count,) = _LENGTH_PREFIX.unpack_from(data, offset)
+    offset += _LENGTH_PREFIX.size
     by_task: dict[int, tuple[str, ...]] = {}
     for _ in range(count):
-        number, n_devices = _DEVICES.unpack_from(data, at)
-        at += _DEVICES.size
+        number, n_devices = _DEVICE_LIST_HEADER.unpack_from(data, offset)
+        offset += _DEVICE_LIST_HEADER.size
         devices = []
         for _ in range(n_devices):
-            at, device_id = _unpack_name(data, at)
+            offset, device_id = _unpack_name(data, offset)
             devices.append(device_id)
         by_task[number] = tuple(devices)
-    return at, by_task
+    return offset, by_task
 
 
-def _unpack_name(data: bytes, at: int) -> tuple[int, str]:
+def _unpack_name(data: bytes, offset: int) -> tuple[int, str]:
     """Return the next offset and an interned name."""
-    (length,) = _LENGTH.unpack_from(data, at)
-    at += _LENGTH.size
-    if at + length > len(data):
+    (length,) = _LENGTH_PREFIX.unpack_from(data, offset)
+    offset += _LENGTH_PREFIX.size
+    if offset + length > len(data):
         raise ValueError("a name is cut off")
-    return at + length, sys.intern(data[at : at + length].decode())
+    return offset + length, sys.intern(data[offset : offset + length].decode())
 
 
 def _unpack_ids(raw: bytes, count: int) -> list[str]:
     text = raw.decode("ascii")
-    if len(text) != ID_LENGTH * count or _IDS.fullmatch(text) is None:
+    if len(text) != ID_LENGTH * count or _CONCATENATED_IDS_PATTERN.fullmatch(text) is None:
         raise ValueError("an id is malformed")
     return [text[start : start + ID_LENGTH] for start in range(0, len(text), ID_LENGTH)]
 
 
 @functools.lru_cache(maxsize=1_024)
-def _epoch(generation: int, create_revision: int) -> Epoch:
+def _intern_epoch(generation: int, create_revision: int) -> Epoch:
     """Return an epoch: one object for all tasks that were placed in it."""
     return Epoch(generation, create_revision)

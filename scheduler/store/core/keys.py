@@ -77,8 +77,8 @@ SEALING: Final = ROOT + "sealing"
 NUMBER_MAX: Final = 9_999_999_999  # ten digits: a revision a second lasts for 300 years
 EVENT_SLOT_MAX: Final = 99_999  # five digits: the ring of events has 10,000 by default
 
-_REMOVED_SLOTS: Final = 65_536
-_DIGITS: Final = 10
+_REMOVED_NODE_SLOTS: Final = 65_536
+_NUMBER_DIGITS: Final = 10
 _EVENT_DIGITS: Final = 5
 _SAFE_CHARACTERS: Final = "-._~:@+="  # not quoted, like letters and digits; etcd accepts any byte
 
@@ -247,7 +247,7 @@ def removed_node_key(node_id: NodeId) -> str:
 
     Ids share a fixed number of slots, which bounds their growth: a later removal may replace one.
     """
-    return f"{ROOT}removed-nodes/{zlib.crc32(node_id.encode()) % _REMOVED_SLOTS:05d}"
+    return f"{ROOT}removed-nodes/{zlib.crc32(node_id.encode()) % _REMOVED_NODE_SLOTS:05d}"
 
 
 def subnet_key(number: int) -> str:
@@ -336,14 +336,14 @@ def parse_key(key: str) -> ParsedKey | None:
         return None
     words = key[len(ROOT) :].split("/")
     depth = 2 if words[0] == "status" else 1
-    kind = _KINDS.get("/".join(words[:depth]))
+    kind = _KINDS_BY_PATH.get("/".join(words[:depth]))
     parts = tuple(map(unquote, words[depth:]))
     if kind is None or len(parts) != _PART_COUNTS[kind] or not all(parts):
         return None
     return ParsedKey(kind, parts)
 
 
-_KINDS: Final = {kind.value: kind for kind in Kind}
+_KINDS_BY_PATH: Final = {kind.value: kind for kind in Kind}
 
 
 def _build_key(kind: Kind, parts: tuple[str, ...]) -> str:
@@ -353,4 +353,4 @@ def _build_key(kind: Kind, parts: tuple[str, ...]) -> str:
 
 def _number(value: int) -> str:
     assert 0 <= value <= NUMBER_MAX, value
-    return f"{value:0{_DIGITS}d}"
+    return f"{value:0{_NUMBER_DIGITS}d}"

@@ -80,8 +80,8 @@ class EnvironmentEncoder:
         self.ahead: list[Put] = []
         self._snapshot = snapshot
         self._project = project
-        self._keys: dict[tuple[EnvVar, ...], str] = {}
-        self._used: frozenset[str] | None = None
+        self._keys_by_environment: dict[tuple[EnvVar, ...], str] = {}
+        self._referenced_keys: frozenset[str] | None = None
         revisions = (*changed.values(), *map(snapshot.services.get, changed))
         inline_bytes = sum(
             environment_bytes(environment_of(record))
@@ -95,7 +95,7 @@ class EnvironmentEncoder:
         variables = environment_of(record)
         key = self._existing_key(record)
         if key is None and self._should_share and environment_bytes(variables) >= SHARED_BYTES_MIN:
-            key = self._keys.get(variables) or self._queue_environment(variables)
+            key = self._keys_by_environment.get(variables) or self._queue_environment(variables)
         if key is None:
             return encode(record)
         digest = key.rpartition("/")[2]
@@ -112,10 +112,10 @@ class EnvironmentEncoder:
         """Return an environment's key, and queue its write unless a revision already uses it."""
         value = encode(EnvironmentRecord(variables))
         key = environment_key(self._project, hashlib.sha256(value).hexdigest())
-        self._keys[variables] = key
-        if self._used is None:
-            self._used = frozenset(self._snapshot.environment_keys.values())
-        if key not in self._used:
+        self._keys_by_environment[variables] = key
+        if self._referenced_keys is None:
+            self._referenced_keys = frozenset(self._snapshot.environment_keys.values())
+        if key not in self._referenced_keys:
             self.ahead.append(Put(key, value))
         return key
 

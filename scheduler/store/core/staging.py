@@ -66,14 +66,14 @@ def size_of(operation: Operation) -> int:
 def split_into_transactions(operations: Iterable[Operation]) -> Iterator[tuple[Operation, ...]]:
     """Split writes into groups that fit into one transaction each."""
     part: list[Operation] = []
-    left_bytes = PART_BYTES_MAX
+    remaining_bytes = PART_BYTES_MAX
     for operation in operations:
         size_bytes = size_of(operation)
-        if part and (len(part) == PART_KEYS_MAX or size_bytes > left_bytes):
+        if part and (len(part) == PART_KEYS_MAX or size_bytes > remaining_bytes):
             yield tuple(part)
-            part, left_bytes = [], PART_BYTES_MAX
+            part, remaining_bytes = [], PART_BYTES_MAX
         part.append(operation)
-        left_bytes -= size_bytes
+        remaining_bytes -= size_bytes
     if part:
         yield tuple(part)
 
@@ -129,12 +129,12 @@ async def finish_staged_change(store: Store, project: str) -> StoreRevision | No
     fence = Compare(marker.item.key, CompareField.MOD_REVISION, marker.item.mod_revision)
     pending = decode_as(marker.item, PendingRecord)
     for item in (await store.list(prefix_of(Kind.STAGED, pending.change_id))).items:
-        is_there = Compare(item.key, CompareField.MOD_REVISION, item.mod_revision)
+        part_unchanged = Compare(item.key, CompareField.MOD_REVISION, item.mod_revision)
         writes = decode_as(item, StagedRecord).writes
         operations = tuple(
             Delete(write.key) if write.value is None else Put(write.key, write.value)
             for write in writes
         )
-        await store.commit(Txn((fence, is_there), (*operations, Delete(item.key)), True))
+        await store.commit(Txn((fence, part_unchanged), (*operations, Delete(item.key)), True))
     outcome = await store.commit(Txn((fence,), (Delete(fence.key),), applies_once=True))
     return outcome.revision if isinstance(outcome, Committed) else None

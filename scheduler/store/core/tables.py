@@ -2,8 +2,7 @@
 
 A `StoreTables` holds one table for each mapping of `Snapshot`, and a change updates only its entry.
 Tables are copy-on-write, so a snapshot costs a copy of the tables that changed since the last one
-(10,000
-entries: 0.1 ms).
+(0.1 ms for 10,000 entries).
 
 A project change that is too large for one transaction is staged (`staging`): its writes are stored
 first, without effect, and all take effect at the revision at which a `PendingRecord` names them.
@@ -120,14 +119,14 @@ _TABLE_MAPPINGS: Final[dict[Kind, _TableMapping]] = {
     Kind.USER: _TableMapping("users", lambda parts: parts[0]),
     Kind.INGRESS_KEY: _TableMapping("ingress_keys", lambda parts: parts[0]),
 }
-_TABLES: Final = (
+_TABLE_NAMES: Final = (
     "contents",
     "damaged",
     "environments",
     "environment_keys",
     "mod_revisions",
     "sealed_by",
-    *(row.table for row in _TABLE_MAPPINGS.values()),
+    *(mapping.table for mapping in _TABLE_MAPPINGS.values()),
 )
 
 
@@ -167,8 +166,8 @@ def _decode_item(key: ParsedKey, item: Item) -> DecodedChange | None:
         changes = (decode_change(_staged_change(write, item)) for write in value.writes)
         staged = tuple(change for change in changes if change is not None)
         return DecodedChange(key, item.key, item, None, staged)
-    if (row := _TABLE_MAPPINGS.get(key.kind)) is not None:
-        row.key(key.parts), row.value(value)  # an error in either also counts as damage
+    if (mapping := _TABLE_MAPPINGS.get(key.kind)) is not None:
+        mapping.key(key.parts), mapping.value(value)  # an error in either also counts as damage
     return DecodedChange(key, item.key, item, value)
 
 
@@ -185,22 +184,24 @@ class StoreTables:
 
     def __init__(self) -> None:
         """Start with nothing."""
-        self._tables: dict[str, dict[Any, Any]] = {name: {} for name in _TABLES}
-        self._shared: set[str] = set()
+        self._tables: dict[str, dict[Any, Any]] = {name: {} for name in _TABLE_NAMES}
+        self._tables_shared_with_snapshot: set[str] = set()
         self._cluster: ClusterRecord | None = None
         self._keyring: tuple[GossipKey, ...] = ()
         self._leader: Leader | None = None
         self._authority: AuthorityRecord | None = None
-        self._sealing: SealingRecord | None = None
-        self._moving: MoveRecord | None = None
+        self._key_rotation: SealingRecord | None = None
+        self._migration_target: MoveRecord | None = None
         self._rebalancing: RebalancingRecord | None = None
-        self._moves: MovesRecord | None = None
-        self._snapshot: Snapshot | None = None
+        self._rebalancing_status: MovesRecord | None = None
+        self._cached_snapshot: Snapshot | None = None
         self._staged: dict[
             str, dict[str, tuple[DecodedChange, ...]]
         ] = {}  # by change, then by part
         self._damaged_nodes: set[NodeId] = set()  # whose records are damaged
-        self._autoscaled: dict[ServiceKey, ServiceRecord] = {}  # autoscaled services as stored
+        self._stored_autoscaled_services: dict[
+            ServiceKey, ServiceRecord
+        ] = {}  # autoscaled services as stored
 
     @property
     def has_cluster(self) -> bool:
@@ -209,13 +210,13 @@ class StoreTables:
 
     def apply(self, changes: Iterable[DecodedChange]) -> None:
         """Apply the changes of one revision, or of a listing."""
-        self._snapshot = None
-        begun: list[DecodedChange] = []
+        self._cached_snapshot = None
+        pending_changes: list[DecodedChange] = []
         for change in changes:
             self._apply(change)
             if isinstance(change.value, PendingRecord):
-                begun.append(change)
-        for change in begun:  # last: a listing may already contain some of its writes
+                pending_changes.append(change)
+        for change in pending_changes:  # last: a listing may already contain some of its writes
             self._apply_staged(change)
         if self._damaged_nodes and self._cluster is not None:
             placeholders = {
@@ -226,7 +227,7 @@ class StoreTables:
 
     def _apply(self, change: DecodedChange) -> None:
         """Apply one change; an unreadable value leaves its table and is noted as damaged."""
-        self._record_revision(change)
+        self._record_mod_revision(change)
         if change.damage:
             self._writable_table("damaged")[change.name] = change.damage
         elif change.name in self._tables["damaged"]:
@@ -268,38 +269,46 @@ class StoreTables:
                 self._authority = change.value
             case Kind.SEALING:
                 assert change.value is None or isinstance(change.value, SealingRecord)
-                self._sealing = change.value
+                self._key_rotation = change.value
             case Kind.MOVING:
                 assert change.value is None or isinstance(change.value, MoveRecord)
-                self._moving = change.value
+                self._migration_target = change.value
             case Kind.REBALANCING:
                 assert change.value is None or isinstance(change.value, RebalancingRecord)
                 self._rebalancing = change.value
             case Kind.MOVES:
                 assert change.value is None or isinstance(change.value, MovesRecord)
-                self._moves = change.value
+                self._rebalancing_status = change.value
             case Kind.REQUEST | Kind.PORTS:
                 pass
             case Kind.CONTENT:
-                self._set("contents", change.name, change, lambda record: record.ref)
-                self._set("sealed_by", change.name, change, lambda record: record.sealed_by)
+                self._set_table_entry("contents", change.name, change, lambda record: record.ref)
+                self._set_table_entry(
+                    "sealed_by", change.name, change, lambda record: record.sealed_by
+                )
             case Kind.ENVIRONMENT:
-                self._set("environments", change.name, change, lambda record: record.variables)
+                self._set_table_entry(
+                    "environments", change.name, change, lambda record: record.variables
+                )
             case Kind.STAGED:
-                self._stage(change)
+                self._track_staged_part(change)
             case Kind.SERVICE | Kind.REVISION:
-                self._set_service(change)
+                self._apply_service_change(change)
             case Kind.SCALING:
                 key = _service(change.key.parts)
-                self._set("scalings", key, change, lambda verdict: verdict)
+                self._set_table_entry("scalings", key, change, lambda verdict: verdict)
                 self._apply_scaling(key)
             case kind:
                 if kind is Kind.INGRESS_KEY:
-                    self._set("sealed_by", change.name, change, lambda record: record.sealed_by)
-                row = _TABLE_MAPPINGS[kind]
-                self._set(row.table, row.key(change.key.parts), change, row.value)
+                    self._set_table_entry(
+                        "sealed_by", change.name, change, lambda record: record.sealed_by
+                    )
+                mapping = _TABLE_MAPPINGS[kind]
+                self._set_table_entry(
+                    mapping.table, mapping.key(change.key.parts), change, mapping.value
+                )
 
-    def _stage(self, change: DecodedChange) -> None:
+    def _track_staged_part(self, change: DecodedChange) -> None:
         """Keep a part of a staged change, or drop one that was applied or abandoned."""
         change_id, part = change.key.parts
         parts = self._staged.setdefault(change_id, {})
@@ -320,10 +329,10 @@ class StoreTables:
                 item = change.item and dataclasses.replace(change.item, mod_revision=revision)
                 self._apply(dataclasses.replace(change, item=item))
 
-    def _set_service(self, change: DecodedChange) -> None:
+    def _apply_service_change(self, change: DecodedChange) -> None:
         """Apply a change of a service's revision, with its environment wherever that is stored."""
-        row = _TABLE_MAPPINGS[change.key.kind]
-        key = row.key(change.key.parts)
+        mapping = _TABLE_MAPPINGS[change.key.kind]
+        key = mapping.key(change.key.parts)
         record = change.value
         environment_key = reference_of(record) if isinstance(record, ServiceRecord) else None
         if environment_key is not None:
@@ -338,23 +347,28 @@ class StoreTables:
                 self._writable_table("environment_keys")[change.name] = environment_key
         elif change.name in self._tables["environment_keys"]:
             del self._writable_table("environment_keys")[change.name]
-        if record is not None and self._stored_record(row.table, key) == record:
+        if record is not None and self._stored_record(mapping.table, key) == record:
             return  # a staged write reached its key; the table already has it
-        self._set(row.table, key, dataclasses.replace(change, value=record), row.value)
+        self._set_table_entry(
+            mapping.table, key, dataclasses.replace(change, value=record), mapping.value
+        )
         if change.key.kind is Kind.SERVICE:
             service = _service(change.key.parts)
-            self._autoscaled.pop(service, None)
+            self._stored_autoscaled_services.pop(service, None)
             if isinstance(record, ServiceRecord) and record.spec.dray.autoscale is not None:
-                self._autoscaled[service] = record
+                self._stored_autoscaled_services[service] = record
                 self._apply_scaling(service)
 
     def _stored_record(self, table: str, key: Any) -> object:
         """Return a service's revision as it was stored."""
-        return self._autoscaled.get(key) or self._tables[table].get(key)
+        return self._stored_autoscaled_services.get(key) or self._tables[table].get(key)
 
     def _apply_scaling(self, key: ServiceKey) -> None:
         """Apply the autoscaler's replica count to a service, if it is for this revision."""
-        record, verdict = self._autoscaled.get(key), self._tables["scalings"].get(key)
+        record, verdict = (
+            self._stored_autoscaled_services.get(key),
+            self._tables["scalings"].get(key),
+        )
         if record is None:
             return
         if verdict is not None and verdict.service_revision == record.revision:
@@ -368,31 +382,31 @@ class StoreTables:
             revision: The store revision that the tables are at.
         """
         assert self._cluster is not None, "no cluster record"
-        if self._snapshot is not None and self._snapshot.revision == revision:
-            return self._snapshot
-        self._shared = set(_TABLES)
-        self._snapshot = Snapshot(
+        if self._cached_snapshot is not None and self._cached_snapshot.revision == revision:
+            return self._cached_snapshot
+        self._tables_shared_with_snapshot = set(_TABLE_NAMES)
+        self._cached_snapshot = Snapshot(
             cluster=self._cluster,
             revision=revision,
             keyring=self._keyring,
             leader=self._leader,
             authority=self._authority,
-            sealing=self._sealing,
-            moving=self._moving,
+            sealing=self._key_rotation,
+            moving=self._migration_target,
             rebalancing=self._rebalancing,
-            moves=self._moves,
+            moves=self._rebalancing_status,
             **self._tables,
         )
-        return self._snapshot
+        return self._cached_snapshot
 
-    def _record_revision(self, change: DecodedChange) -> None:
+    def _record_mod_revision(self, change: DecodedChange) -> None:
         table = self._writable_table("mod_revisions")
         if change.item is None:
             table.pop(change.name, None)
         else:
             table[change.name] = change.item.mod_revision
 
-    def _set(
+    def _set_table_entry(
         self, name: str, key: object, change: DecodedChange, value_of: Callable[[Any], object]
     ) -> None:
         table = self._writable_table(name)
@@ -403,8 +417,8 @@ class StoreTables:
 
     def _writable_table(self, name: str) -> dict[Any, Any]:
         """Return a table for writing, copied if a snapshot shares it."""
-        if name in self._shared:
-            self._shared.discard(name)
+        if name in self._tables_shared_with_snapshot:
+            self._tables_shared_with_snapshot.discard(name)
             self._tables[name] = self._tables[name].copy()
         return self._tables[name]
 
@@ -426,5 +440,5 @@ assert {field.name for field in dataclasses.fields(Snapshot)} == {
     "moving",
     "rebalancing",
     "moves",
-    *_TABLES,
+    *_TABLE_NAMES,
 }, "a part of Snapshot has no table"

@@ -56,11 +56,13 @@ RESPONSE_BYTES_MAX: Final = 256 * 1_048_576
 # Connect timeout in the first pass over the servers, doubled in each further pass, so that a dead
 # host does not delay the next one. Connecting continues in the background.
 _FIRST_CONNECT_TIMEOUT_S: Final = 0.4
-_BYTES_PER_S: Final = 1_048_576  # assumed minimum throughput, which extends a write's timeout
+_ASSUMED_WRITE_BYTES_PER_S: Final = (
+    1_048_576  # assumed minimum throughput, which extends a write's timeout
+)
 # Servers without a leader reject calls at once, so the retry must follow an election closely.
 _RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=0.25)
 # Makes a server without a leader reject the call at once instead of blocking.
-_REQUIRE_LEADER: Final = (("hasleader", "true"),)
+_REQUIRE_LEADER_METADATA: Final = (("hasleader", "true"),)
 _READY: Final = grpc.ChannelConnectivity.READY
 _FAILED_STATES: Final = (
     grpc.ChannelConnectivity.TRANSIENT_FAILURE,
@@ -130,7 +132,7 @@ class Login:
         return f"Login(user={self.user!r}, password=<hidden>)"
 
 
-_AUTHENTICATE: Final[Method[pb.AuthenticateRequest, pb.AuthenticateResponse]] = Method(
+_AUTHENTICATE_METHOD: Final[Method[pb.AuthenticateRequest, pb.AuthenticateResponse]] = Method(
     "/etcdserverpb.Auth/Authenticate", pb.AuthenticateResponse
 )
 
@@ -176,10 +178,10 @@ class Endpoint:
         self._token = token
 
     async def connected(self, connect_s: float) -> None:
-        """Wait until there is a connection.
+        """Wait until the channel is connected.
 
         Raises:
-            NotDone: There is none, or not in time.
+            NotApplied: The connection failed or timed out.
         """
         state = self._channel.get_state(try_to_connect=True)
         if state is _READY:
@@ -209,7 +211,7 @@ class Endpoint:
             request_serializer=_serialize,
             response_deserializer=method.answer.FromString,
         )
-        metadata = self._metadata(needs_leader=needs_leader)
+        metadata = self._build_metadata(needs_leader=needs_leader)
         response: A = await call(request, timeout=timeout_s, metadata=metadata)
         return response
 
@@ -222,7 +224,7 @@ class Endpoint:
             request_serializer=_serialize,
             response_deserializer=method.answer.FromString,
         )
-        return call(timeout=timeout_s, metadata=self._metadata(needs_leader=True))
+        return call(timeout=timeout_s, metadata=self._build_metadata(needs_leader=True))
 
     def pieces(self, method: Method[Q, A], request: Q) -> grpc.aio.UnaryStreamCall[Q, A]:
         """Make a server-streaming call, without a timeout."""
@@ -231,12 +233,12 @@ class Endpoint:
             request_serializer=_serialize,
             response_deserializer=method.answer.FromString,
         )
-        return call(request, metadata=self._metadata(needs_leader=True))
+        return call(request, metadata=self._build_metadata(needs_leader=True))
 
-    def _metadata(self, *, needs_leader: bool) -> tuple[tuple[str, str], ...]:
+    def _build_metadata(self, *, needs_leader: bool) -> tuple[tuple[str, str], ...]:
         token = self._token()
         login = (("token", token),) if token else ()
-        return (*_REQUIRE_LEADER, *login) if needs_leader else login
+        return (*_REQUIRE_LEADER_METADATA, *login) if needs_leader else login
 
     async def close(self) -> None:
         """Close the connection, cancelling its calls."""
@@ -276,9 +278,11 @@ class Endpoints:
         self._tls = tls
         self._insecure = insecure
         self.all = tuple(map(self._endpoint, addresses))
-        self._retired: list[Endpoint] = []  # with earlier certificates; watches may still use them
+        self._retired_endpoints: list[
+            Endpoint
+        ] = []  # with earlier certificates; watches may still use them
         self._rng = rng
-        self._current = 0
+        self._current_index = 0
 
     def _endpoint(self, address: HostPort) -> Endpoint:
         channel = client_channel(
@@ -296,7 +300,7 @@ class Endpoints:
         known = {endpoint.address: endpoint for endpoint in self.all}
         current = self.current
         self.all = tuple(known.get(address) or self._endpoint(address) for address in addresses)
-        self._current = self.all.index(current) if current in self.all else 0
+        self._current_index = self.all.index(current) if current in self.all else 0
         for address, endpoint in known.items():
             if address not in addresses:
                 await endpoint.close()
@@ -304,7 +308,7 @@ class Endpoints:
     def show(self, tls: Tls) -> None:
         """Use new certificates for new connections; calls in flight are unaffected."""
         self._tls = tls
-        self._retired += self.all
+        self._retired_endpoints += self.all
         self.all = tuple(self._endpoint(endpoint.address) for endpoint in self.all)
 
     @property
@@ -315,12 +319,12 @@ class Endpoints:
     @property
     def current(self) -> Endpoint:
         """The server to ask next; the first address until it fails."""
-        return self.all[self._current]
+        return self.all[self._current_index]
 
     def failed(self, endpoint: Endpoint) -> None:
         """Switch from a failed server to the next one, unless that has happened already."""
         if endpoint is self.current:
-            self._current = (self._current + 1) % len(self.all)
+            self._current_index = (self._current_index + 1) % len(self.all)
 
     def pause_s(self, failures: int) -> float:
         """Return the backoff after consecutive failures: 0 within a pass over the servers."""
@@ -338,22 +342,22 @@ class Endpoints:
 
     async def unary(self, method: Method[Q, A], request: Q, effect: Effect) -> A:
         """Call a method at one server after another; raises what `call` raises."""
-        tries = itertools.count()
+        attempt_counter = itertools.count()
 
         async def attempt(endpoint: Endpoint, left_s: float) -> A:
-            timeout_s = self._attempt_timeout_s(effect, next(tries), request.ByteSize())
+            timeout_s = self._attempt_timeout_s(effect, next(attempt_counter), request.ByteSize())
             return await endpoint.unary(method, request, min(left_s, timeout_s))
 
         return await self.call(attempt, what=method.path, effect=effect)
 
-    def _attempt_timeout_s(self, effect: Effect, tried: int, size_bytes: int) -> float:
+    def _attempt_timeout_s(self, effect: Effect, previous_attempts: int, size_bytes: int) -> float:
         """Return the timeout of an attempt, given the number of earlier ones."""
         match effect:
             case Effect.NONE:
                 return self.limits.attempt_s
             case Effect.SAME_TWICE:
-                first_s = self.limits.idempotent_write_s + size_bytes / _BYTES_PER_S
-                return first_s * 2.0 ** (tried // len(self.all))
+                first_s = self.limits.idempotent_write_s + size_bytes / _ASSUMED_WRITE_BYTES_PER_S
+                return first_s * 2.0 ** (previous_attempts // len(self.all))
             case Effect.ONCE:
                 return self.limits.write_s
 
@@ -391,8 +395,8 @@ class Endpoints:
                 if self.is_closed:
                     raise NotApplied("the store is closed")
                 connect_s = _FIRST_CONNECT_TIMEOUT_S * 2.0 ** (failures // len(self.all))
-                left_s = deadline_s - clock()
-                await endpoint.connected(min(self.limits.connect_s, connect_s, left_s))
+                remaining_s = deadline_s - clock()
+                await endpoint.connected(min(self.limits.connect_s, connect_s, remaining_s))
                 is_reached = True
                 return await self._run_attempt(attempt, endpoint, deadline_s - clock())
             except (NotApplied, OutcomeUnknown) as err:
@@ -410,11 +414,11 @@ class Endpoints:
         self,
         attempt: Callable[[Endpoint, float], Awaitable[T]],
         endpoint: Endpoint,
-        left_s: float,
+        remaining_s: float,
     ) -> T:
         try:
-            await self.log_in(endpoint, left_s)
-            return await attempt(endpoint, left_s)
+            await self.log_in(endpoint, remaining_s)
+            return await attempt(endpoint, remaining_s)
         except grpc.aio.AioRpcError as err:
             if self._is_token_expired(err):
                 self._token = ""
@@ -444,7 +448,7 @@ class Endpoints:
         self._token = ""  # with an expired token even this call fails
         try:
             response = await endpoint.unary(
-                _AUTHENTICATE, request, min(left_s, self.limits.attempt_s)
+                _AUTHENTICATE_METHOD, request, min(left_s, self.limits.attempt_s)
             )
         except grpc.aio.AioRpcError as err:
             if err.code() is grpc.StatusCode.INVALID_ARGUMENT:
@@ -463,7 +467,7 @@ class Endpoints:
     async def close(self) -> None:
         """Close all connections, cancelling their calls."""
         self._closed.set()
-        for endpoint in (*self.all, *self._retired):
+        for endpoint in (*self.all, *self._retired_endpoints):
             await endpoint.close()
 
 

@@ -44,7 +44,7 @@ _NOT_APPLIED_MESSAGES: Final = (
     "etcdserver: too many requests",  # rejected up front
     UNHEALTHY,  # membership change rejected up front
 )
-_LOST_CODES: Final = frozenset(
+_OUTCOME_UNKNOWN_CODES: Final = frozenset(
     {
         grpc.StatusCode.UNAVAILABLE,
         grpc.StatusCode.DEADLINE_EXCEEDED,
@@ -55,7 +55,7 @@ _LOST_CODES: Final = frozenset(
         grpc.StatusCode.DATA_LOSS,
     }
 )
-_NO_SPACE: Final = "database space exceeded"
+_NO_SPACE_MESSAGE: Final = "database space exceeded"
 _NO_SPACE_HINT: Final = (
     "compact, then run `etcdctl defrag` on every member and `etcdctl alarm disarm`"
 )
@@ -65,7 +65,7 @@ def classify_failure(code: grpc.StatusCode, details: str) -> FailureKind:
     """Classify the outcome of a failed call."""
     if any(text in details for text in _NOT_APPLIED_MESSAGES):
         return FailureKind.NOT_DONE
-    return FailureKind.LOST if code in _LOST_CODES else FailureKind.REFUSED
+    return FailureKind.LOST if code in _OUTCOME_UNKNOWN_CODES else FailureKind.REFUSED
 
 
 def refusal_error(code: grpc.StatusCode, details: str) -> DrayError:
@@ -73,7 +73,9 @@ def refusal_error(code: grpc.StatusCode, details: str) -> DrayError:
     text = f"etcd refused: {details}"
     match code:
         case grpc.StatusCode.RESOURCE_EXHAUSTED:
-            return ResourceExhausted(text, hint=_NO_SPACE_HINT if _NO_SPACE in details else "")
+            return ResourceExhausted(
+                text, hint=_NO_SPACE_HINT if _NO_SPACE_MESSAGE in details else ""
+            )
         case grpc.StatusCode.OUT_OF_RANGE:
             return Compacted(text, hint="list again, then go on from that revision")
         case grpc.StatusCode.NOT_FOUND if "lease" in details:

@@ -96,17 +96,17 @@ async def follow_members(
     """
     known: tuple[HostPort, ...] = (first,)
     members: EtcdMembers | None = None
-    made_for: object = None
+    client_settings: object = None
     try:
         while True:
             current_tls = tls()
-            if members is None or made_for != (
+            if members is None or client_settings != (
                 known,
                 current_tls,
             ):  # a new connection costs a handshake
                 if members is not None:
                     await members.close()
-                members, made_for = EtcdMembers(known, current_tls), (known, current_tls)
+                members, client_settings = EtcdMembers(known, current_tls), (known, current_tls)
             try:
                 addresses = addresses_of(await members.list(), first)
             except DrayError:  # no quorum: retried at the next poll

@@ -32,19 +32,19 @@ __all__ = ["EtcdMember", "EtcdMembers", "format_initial_cluster", "list_members"
 
 _T = TypeVar("_T")
 
-_LIST: Final[Method[pb.MemberListRequest, pb.MemberListResponse]] = Method(
+_MEMBER_LIST_METHOD: Final[Method[pb.MemberListRequest, pb.MemberListResponse]] = Method(
     "/etcdserverpb.Cluster/MemberList", pb.MemberListResponse
 )
-_ADD: Final[Method[pb.MemberAddRequest, pb.MemberAddResponse]] = Method(
+_MEMBER_ADD_METHOD: Final[Method[pb.MemberAddRequest, pb.MemberAddResponse]] = Method(
     "/etcdserverpb.Cluster/MemberAdd", pb.MemberAddResponse
 )
-_REMOVE: Final[Method[pb.MemberRemoveRequest, pb.MemberRemoveResponse]] = Method(
+_MEMBER_REMOVE_METHOD: Final[Method[pb.MemberRemoveRequest, pb.MemberRemoveResponse]] = Method(
     "/etcdserverpb.Cluster/MemberRemove", pb.MemberRemoveResponse
 )
-_UPDATE: Final[Method[pb.MemberUpdateRequest, pb.MemberUpdateResponse]] = Method(
+_MEMBER_UPDATE_METHOD: Final[Method[pb.MemberUpdateRequest, pb.MemberUpdateResponse]] = Method(
     "/etcdserverpb.Cluster/MemberUpdate", pb.MemberUpdateResponse
 )
-_PROMOTE: Final[Method[pb.MemberPromoteRequest, pb.MemberPromoteResponse]] = Method(
+_MEMBER_PROMOTE_METHOD: Final[Method[pb.MemberPromoteRequest, pb.MemberPromoteResponse]] = Method(
     "/etcdserverpb.Cluster/MemberPromote", pb.MemberPromoteResponse
 )
 
@@ -55,10 +55,10 @@ MEMBERSHIP_TIMEOUTS: Final = EtcdTimeouts(
 RETRY_INTERVAL_S: Final = 0.5
 
 # etcd's error messages, which are part of its API.
-_URL_TAKEN: Final = "Peer URLs already exists"
-_TOO_MANY_LEARNERS: Final = "too many learner members"
-_TOO_FEW_STARTED: Final = "not enough started members"
-_IS_BEHIND: Final = "in sync with leader"
+_URL_TAKEN_MESSAGE: Final = "Peer URLs already exists"
+_TOO_MANY_LEARNERS_MESSAGE: Final = "too many learner members"
+_TOO_FEW_STARTED_MESSAGE: Final = "not enough started members"
+_LEARNER_BEHIND_MESSAGE: Final = "in sync with leader"
 
 _OFFLINE_MEMBERS_HINT: Final = (
     "some members are offline: start them first, or remove those that no longer exist"
@@ -102,7 +102,7 @@ def format_initial_cluster(members: Sequence[EtcdMember], peer_url: str, name: s
 async def list_members(endpoints: Endpoints) -> tuple[EtcdMember, ...]:
     """Return all members, using existing connections."""
     request = pb.MemberListRequest(linearizable=True)
-    return _members((await endpoints.unary(_LIST, request, Effect.NONE)).members)
+    return _members((await endpoints.unary(_MEMBER_LIST_METHOD, request, Effect.NONE)).members)
 
 
 class EtcdMembers:
@@ -170,26 +170,30 @@ class EtcdMembers:
                 hint="remove the data from its disk, and let it join again",
             )
         if known is not None and known.name and not has_data:
-            await self._remove(known)
+            await self._remove_member(known)
             known = None
         if known is None:
-            members = await self._add(peer_url, wait_s)
+            members = await self._add_learner_with_retry(peer_url, wait_s)
         return format_initial_cluster(members, peer_url, name)
 
-    async def _add(self, peer_url: str, wait_s: float) -> tuple[EtcdMember, ...]:
+    async def _add_learner_with_retry(self, peer_url: str, wait_s: float) -> tuple[EtcdMember, ...]:
         request = pb.MemberAddRequest(peer_urls=[peer_url], is_learner=True)
 
         async def add() -> tuple[EtcdMember, ...]:
             try:
-                response = await self._endpoints.unary(_ADD, request, Effect.SAME_TWICE)
+                response = await self._endpoints.unary(
+                    _MEMBER_ADD_METHOD, request, Effect.SAME_TWICE
+                )
             except FailedPrecondition as error:
-                if _URL_TAKEN in error.message:  # the response to an earlier attempt was lost
+                if (
+                    _URL_TAKEN_MESSAGE in error.message
+                ):  # the response to an earlier attempt was lost
                     return await self.list()
                 raise
             return _members(response.members)
 
         try:
-            return await _retry_while(add, _TOO_MANY_LEARNERS, wait_s)
+            return await _retry_on_transient_error(add, _TOO_MANY_LEARNERS_MESSAGE, wait_s)
         except Unavailable as error:
             raise _members_down_error(
                 error, "a member can only join while all others are running"
@@ -217,10 +221,10 @@ class EtcdMembers:
                 raise NotFound(f"etcd has no server at {peer_url}", hint="let it join first")
             if member.is_learner:
                 request = pb.MemberPromoteRequest(id=member.member_id)
-                await self._endpoints.unary(_PROMOTE, request, Effect.SAME_TWICE)
+                await self._endpoints.unary(_MEMBER_PROMOTE_METHOD, request, Effect.SAME_TWICE)
 
         try:
-            await _retry_while(promote, _IS_BEHIND, wait_s)
+            await _retry_on_transient_error(promote, _LEARNER_BEHIND_MESSAGE, wait_s)
         except DeadlineExceeded as error:
             raise DeadlineExceeded(
                 f"the etcd at {peer_url} has not caught up with the others within {wait_s:.0f} s",
@@ -244,20 +248,20 @@ class EtcdMembers:
             return False
         if len(members) == 1:
             raise FailedPrecondition(f"{name} is the only member of etcd: all data would be lost")
-        await self._remove(member)
+        await self._remove_member(member)
         return True
 
-    async def _remove(self, member: EtcdMember) -> None:
+    async def _remove_member(self, member: EtcdMember) -> None:
         request = pb.MemberRemoveRequest(id=member.member_id)
         refused = f"without {_display_name(member)}, etcd would lose its majority"
         try:
-            await self._endpoints.unary(_REMOVE, request, Effect.SAME_TWICE)
+            await self._endpoints.unary(_MEMBER_REMOVE_METHOD, request, Effect.SAME_TWICE)
         except NotFound:  # the response to an earlier attempt was lost
             return
         except Unavailable as error:
             raise _members_down_error(error, refused) from error
         except FailedPrecondition as error:
-            if _TOO_FEW_STARTED in error.message:
+            if _TOO_FEW_STARTED_MESSAGE in error.message:
                 raise FailedPrecondition(refused, hint=_OFFLINE_MEMBERS_HINT) from error
             raise
 
@@ -275,11 +279,11 @@ class EtcdMembers:
         if member.peer_urls == (peer_url,):
             return False
         request = pb.MemberUpdateRequest(id=member.member_id, peer_urls=[peer_url])
-        await self._endpoints.unary(_UPDATE, request, Effect.SAME_TWICE)
+        await self._endpoints.unary(_MEMBER_UPDATE_METHOD, request, Effect.SAME_TWICE)
         return True
 
 
-async def _retry_while(
+async def _retry_on_transient_error(
     attempt: Callable[[], Awaitable[_T]], transient_error: str, wait_s: float
 ) -> _T:
     """Retry while etcd rejects an attempt with a given transient error.

@@ -19,13 +19,13 @@ from dray.tls import Tls
 
 __all__ = ["save_snapshot"]
 
-_RANGE: Final[Method[pb.RangeRequest, pb.RangeResponse]] = Method(
+_RANGE_METHOD: Final[Method[pb.RangeRequest, pb.RangeResponse]] = Method(
     "/etcdserverpb.KV/Range", pb.RangeResponse
 )
-_SNAPSHOT: Final[Method[pb.SnapshotRequest, pb.SnapshotResponse]] = Method(
+_SNAPSHOT_METHOD: Final[Method[pb.SnapshotRequest, pb.SnapshotResponse]] = Method(
     "/etcdserverpb.Maintenance/Snapshot", pb.SnapshotResponse
 )
-_WRITE_BYTES: Final = 1_048_576  # per write; etcd sends chunks of 32 kB
+_WRITE_CHUNK_BYTES: Final = 1_048_576  # per write; etcd sends chunks of 32 kB
 _DIGEST_BYTES: Final = 32  # SHA-256 that follows the database
 
 
@@ -52,7 +52,9 @@ async def save_snapshot(
         log=get_logger("store"),
     )
     try:
-        endpoint = await endpoints.call(_await_up_to_date, what=_SNAPSHOT.path, effect=Effect.NONE)
+        endpoint = await endpoints.call(
+            _await_up_to_date, what=_SNAPSHOT_METHOD.path, effect=Effect.NONE
+        )
         await _stream_snapshot(endpoint, write)
     except grpc.aio.AioRpcError as error:
         raise Unavailable(
@@ -62,9 +64,9 @@ async def save_snapshot(
         await endpoints.close()
 
 
-async def _await_up_to_date(endpoint: Endpoint, left_s: float) -> Endpoint:
+async def _await_up_to_date(endpoint: Endpoint, remaining_s: float) -> Endpoint:
     """Return a server after a linearizable read, so that it has all earlier writes."""
-    await endpoint.unary(_RANGE, pb.RangeRequest(key=b"\0", count_only=True), left_s)
+    await endpoint.unary(_RANGE_METHOD, pb.RangeRequest(key=b"\0", count_only=True), remaining_s)
     return endpoint
 
 
@@ -76,13 +78,13 @@ async def _stream_snapshot(endpoint: Endpoint, write: Callable[[bytes], None]) -
         write(part)
 
     buffer = bytearray()
-    async for piece in endpoint.pieces(_SNAPSHOT, pb.SnapshotRequest()):
+    async for piece in endpoint.pieces(_SNAPSHOT_METHOD, pb.SnapshotRequest()):
         buffer += piece.blob
-        if len(buffer) >= _WRITE_BYTES + _DIGEST_BYTES:
+        if len(buffer) >= _WRITE_CHUNK_BYTES + _DIGEST_BYTES:
             await asyncio.to_thread(take, bytes(buffer[:-_DIGEST_BYTES]))
             del buffer[:-_DIGEST_BYTES]
     await asyncio.to_thread(take, bytes(buffer[:-_DIGEST_BYTES]))
-    sent = bytes(buffer[-_DIGEST_BYTES:])
-    if sent != digest.digest():
+    expected_digest = bytes(buffer[-_DIGEST_BYTES:])
+    if expected_digest != digest.digest():
         raise PeerMisbehaved("etcd's data was damaged on the way", hint="try again")
-    await asyncio.to_thread(write, sent)
+    await asyncio.to_thread(write, expected_digest)

@@ -56,31 +56,33 @@ from dray.tls import Tls
 
 __all__ = ["EtcdStore"]
 
-_RANGE: Final[Method[pb.RangeRequest, pb.RangeResponse]] = Method(
+_RANGE_METHOD: Final[Method[pb.RangeRequest, pb.RangeResponse]] = Method(
     "/etcdserverpb.KV/Range", pb.RangeResponse
 )
-_TXN: Final[Method[pb.TxnRequest, pb.TxnResponse]] = Method("/etcdserverpb.KV/Txn", pb.TxnResponse)
-_COMPACT: Final[Method[pb.CompactionRequest, pb.CompactionResponse]] = Method(
+_TXN_METHOD: Final[Method[pb.TxnRequest, pb.TxnResponse]] = Method(
+    "/etcdserverpb.KV/Txn", pb.TxnResponse
+)
+_COMPACT_METHOD: Final[Method[pb.CompactionRequest, pb.CompactionResponse]] = Method(
     "/etcdserverpb.KV/Compact", pb.CompactionResponse
 )
-_GRANT: Final[Method[pb.LeaseGrantRequest, pb.LeaseGrantResponse]] = Method(
+_LEASE_GRANT_METHOD: Final[Method[pb.LeaseGrantRequest, pb.LeaseGrantResponse]] = Method(
     "/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantResponse
 )
-_REVOKE: Final[Method[pb.LeaseRevokeRequest, pb.LeaseRevokeResponse]] = Method(
+_LEASE_REVOKE_METHOD: Final[Method[pb.LeaseRevokeRequest, pb.LeaseRevokeResponse]] = Method(
     "/etcdserverpb.Lease/LeaseRevoke", pb.LeaseRevokeResponse
 )
-_KEEP_ALIVE: Final[Method[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]] = Method(
-    "/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse
+_LEASE_KEEP_ALIVE_METHOD: Final[Method[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]] = (
+    Method("/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
 )
-_STATUS: Final[Method[pb.StatusRequest, pb.StatusResponse]] = Method(
+_STATUS_METHOD: Final[Method[pb.StatusRequest, pb.StatusResponse]] = Method(
     "/etcdserverpb.Maintenance/Status", pb.StatusResponse
 )
 
 # Pages of a list. The first page's size is a guess; later ones aim at so many bytes, and at no more
 # keys than are decoded in a few milliseconds (3 us of processor each, benchmarks/store.py).
-_PAGE_KEYS_FIRST: Final = 256
+_FIRST_PAGE_KEYS: Final = 256
 _PAGE_KEYS_MAX: Final = 2_000
-_PAGE_BYTES: Final = 4 * 1_048_576
+_PAGE_TARGET_BYTES: Final = 4 * 1_048_576
 
 
 class EtcdStore:
@@ -123,7 +125,7 @@ class EtcdStore:
     async def get(self, key: str) -> Reading:
         """Return one key as it is now (linearizable)."""
         response = await self._endpoints.unary(
-            _RANGE, pb.RangeRequest(key=key.encode()), Effect.NONE
+            _RANGE_METHOD, pb.RangeRequest(key=key.encode()), Effect.NONE
         )
         item = item_of(response.kvs[0]) if response.kvs else None
         return Reading(item, StoreRevision(response.header.revision))
@@ -133,13 +135,13 @@ class EtcdStore:
         key, range_end = range_of_prefix(prefix)
         items: list[Item] = []
         revision = 0
-        page_keys = _PAGE_KEYS_FIRST
+        page_keys = _FIRST_PAGE_KEYS
         while True:
             request = pb.RangeRequest(
                 key=key, range_end=range_end, limit=page_keys, revision=revision
             )
             try:
-                response = await self._endpoints.unary(_RANGE, request, Effect.NONE)
+                response = await self._endpoints.unary(_RANGE_METHOD, request, Effect.NONE)
             except ResourceExhausted:
                 if page_keys == 1:
                     raise
@@ -152,12 +154,12 @@ class EtcdStore:
             assert response.kvs, "etcd says there is more, and gives nothing"
             key = response.kvs[-1].key + b"\0"
             key_bytes = response.ByteSize() / len(response.kvs)
-            page_keys = max(1, min(_PAGE_KEYS_MAX, int(_PAGE_BYTES / key_bytes)))
+            page_keys = max(1, min(_PAGE_KEYS_MAX, int(_PAGE_TARGET_BYTES / key_bytes)))
 
     async def commit(self, txn: Txn) -> Committed | Conflict:
         """Apply `txn` if all of its compares hold, else change nothing."""
         effect = Effect.SAME_TWICE if txn.applies_once else Effect.ONCE
-        answer = await self._endpoints.unary(_TXN, txn_request(txn), effect)
+        answer = await self._endpoints.unary(_TXN_METHOD, txn_request(txn), effect)
         revision = StoreRevision(answer.header.revision)
         if answer.succeeded:
             return Committed(revision)
@@ -167,7 +169,7 @@ class EtcdStore:
     @asynccontextmanager
     async def watch(self, prefix: str, *, after: StoreRevision) -> AsyncIterator[EtcdWatch]:
         """Follow all changes below `prefix` that come after a revision."""
-        revision = partial(self._revision, prefix)
+        revision = partial(self._read_current_revision, prefix)
         watch = EtcdWatch(self._endpoints, revision, prefix, after=after)
         self._watches.add(watch)
         try:
@@ -176,10 +178,10 @@ class EtcdStore:
             self._watches.discard(watch)
             watch.end()
 
-    async def _revision(self, prefix: str) -> StoreRevision:
+    async def _read_current_revision(self, prefix: str) -> StoreRevision:
         """Return the newest revision, by a read that the user is allowed to make."""
         request = pb.RangeRequest(key=prefix.encode(), count_only=True)
-        response = await self._endpoints.unary(_RANGE, request, Effect.NONE)
+        response = await self._endpoints.unary(_RANGE_METHOD, request, Effect.NONE)
         return StoreRevision(response.header.revision)
 
     async def grant_lease(self, ttl_s: int) -> LeaseId:
@@ -187,7 +189,7 @@ class EtcdStore:
         assert ttl_s >= 1, f"a lease of {ttl_s} s"
         request = pb.LeaseGrantRequest(ttl_s=ttl_s)
         # An extra lease, whose response was lost, simply expires.
-        response = await self._endpoints.unary(_GRANT, request, Effect.SAME_TWICE)
+        response = await self._endpoints.unary(_LEASE_GRANT_METHOD, request, Effect.SAME_TWICE)
         if response.error:
             raise PeerMisbehaved(f"etcd granted no lease: {response.error}")
         return LeaseId(response.id)
@@ -197,7 +199,7 @@ class EtcdStore:
 
         async def attempt(endpoint: Endpoint, left_s: float) -> pb.LeaseKeepAliveResponse:
             timeout_s = min(left_s, self._endpoints.limits.attempt_s)
-            call = endpoint.stream(_KEEP_ALIVE, timeout_s)
+            call = endpoint.stream(_LEASE_KEEP_ALIVE_METHOD, timeout_s)
             try:
                 await call.write(pb.LeaseKeepAliveRequest(id=lease))
                 response = await call.read()
@@ -209,7 +211,9 @@ class EtcdStore:
                 return response
             raise OutcomeUnknown(f"{endpoint.address}: the stream ended without an answer")
 
-        response = await self._endpoints.call(attempt, what=_KEEP_ALIVE.path, effect=Effect.NONE)
+        response = await self._endpoints.call(
+            attempt, what=_LEASE_KEEP_ALIVE_METHOD.path, effect=Effect.NONE
+        )
         if response.ttl_s <= 0:
             raise LeaseLost(f"lease {lease:x} has ended")
         return float(response.ttl_s)
@@ -217,7 +221,9 @@ class EtcdStore:
     async def revoke_lease(self, lease: LeaseId) -> None:
         """Revoke a lease and delete its keys. One that does not exist is not an error."""
         try:
-            await self._endpoints.unary(_REVOKE, pb.LeaseRevokeRequest(id=lease), Effect.SAME_TWICE)
+            await self._endpoints.unary(
+                _LEASE_REVOKE_METHOD, pb.LeaseRevokeRequest(id=lease), Effect.SAME_TWICE
+            )
         except LeaseLost:
             return
 
@@ -225,7 +231,7 @@ class EtcdStore:
         """Discard history up to `revision`; current values stay."""
         try:
             await self._endpoints.unary(
-                _COMPACT, pb.CompactionRequest(revision=revision), Effect.SAME_TWICE
+                _COMPACT_METHOD, pb.CompactionRequest(revision=revision), Effect.SAME_TWICE
             )
         except Compacted as err:
             if "future" in err.message:
@@ -233,12 +239,12 @@ class EtcdStore:
 
     async def status(self) -> StoreStatus:
         """Return the status of every server; one that does not answer is reported, not raised."""
-        answers = await asyncio.gather(
+        results = await asyncio.gather(
             *(self._member_status(endpoint) for endpoint in self._endpoints.all)
         )
         return StoreStatus(
-            members=tuple(member for member, _ in answers),
-            revision=max(revision for _, revision in answers),
+            members=tuple(member for member, _ in results),
+            revision=max(revision for _, revision in results),
         )
 
     async def _member_status(self, endpoint: Endpoint) -> tuple[StoreMember, StoreRevision]:
@@ -246,7 +252,7 @@ class EtcdStore:
         try:
             await endpoint.connected(limits.connect_s)
             response = await endpoint.unary(
-                _STATUS, pb.StatusRequest(), limits.attempt_s, needs_leader=False
+                _STATUS_METHOD, pb.StatusRequest(), limits.attempt_s, needs_leader=False
             )
         except NotApplied as err:
             return _unhealthy_member(endpoint, str(err))
@@ -265,7 +271,7 @@ class EtcdStore:
 
     async def know(self, addresses: Sequence[HostPort]) -> None:
         """Replace the list of servers; may be called from any thread's loop."""
-        await self._on_own_loop(self._endpoints.know(addresses))
+        await self._run_on_own_loop(self._endpoints.know(addresses))
 
     async def show(self, tls: Tls) -> None:
         """Use new certificates for new connections; may be called from any thread's loop."""
@@ -273,9 +279,9 @@ class EtcdStore:
         async def show() -> None:
             self._endpoints.show(tls)
 
-        await self._on_own_loop(show())
+        await self._run_on_own_loop(show())
 
-    async def _on_own_loop(self, change: Coroutine[None, None, None]) -> None:
+    async def _run_on_own_loop(self, change: Coroutine[None, None, None]) -> None:
         """Run a change of the connections on the event loop that owns them."""
         if asyncio.get_running_loop() is self._loop:
             await change

@@ -1,16 +1,16 @@
 """Implements an etcd watch that reconnects without losing or repeating a change.
 
 The iterator reads one stream directly, with no background task; it queues only the last message's
-changes, and etcd buffers for a slow reader. `_after` is the last revision delivered. When the
+changes, and etcd buffers for a slow reader. `_delivered_revision` is the last revision delivered. When the
 stream breaks, the next one resumes from there, perhaps on another server.
 
 Three properties of etcd's watches need care:
 
-- A stream starts *at* a revision. It is started at `_after`, not after it, and known changes are
+- A stream starts *at* a revision. It is started at `_delivered_revision`, not after it, and known changes are
   dropped: a server forgets a delete that happened exactly at a compaction's revision, and does not
   tell a watch that starts there (seen with 3.4.23).
 - A watch that starts at a future revision waits silently, also after a restore from a backup. When
-  a server is behind `_after`, a linearizable read distinguishes a lagging server from a restored
+  a server is behind `_delivered_revision`, a linearizable read distinguishes a lagging server from a restored
   store.
 - Large responses are fragmented, which may split a revision. A revision's changes are held back
   until they are known to be complete.
@@ -45,7 +45,7 @@ __all__ = ["EtcdWatch"]
 WATCH: Final[Method[pb.WatchRequest, pb.WatchResponse]] = Method(
     "/etcdserverpb.Watch/Watch", pb.WatchResponse
 )
-_Call: TypeAlias = grpc.aio.StreamStreamCall[pb.WatchRequest, pb.WatchResponse]
+_WatchCall: TypeAlias = grpc.aio.StreamStreamCall[pb.WatchRequest, pb.WatchResponse]
 _RELIST_HINT: Final = "list again, then watch from that revision"
 
 
@@ -72,17 +72,19 @@ class EtcdWatch(AsyncIterator[Changes]):
             after: The last revision that is known already.
         """
         self._endpoints = endpoints
-        self._store_revision = store_revision
+        self._read_store_revision = store_revision
         self._prefix = prefix
-        self._after = int(after)
+        self._delivered_revision = int(after)
         self._endpoint: Endpoint | None = None
-        self._call: _Call | None = None
-        self._ready: deque[Changes] = deque()
-        self._partial: list[Change] = []  # changes of `_partial_revision`, perhaps not all of them
+        self._call: _WatchCall | None = None
+        self._ready_changes: deque[Changes] = deque()
+        self._partial_changes: list[
+            Change
+        ] = []  # changes of `_partial_revision`, perhaps not all of them
         self._partial_revision = 0
-        self._failures = 0
+        self._consecutive_failures = 0
         self._is_being_read = False
-        self._is_ended = False
+        self._is_closed = False
 
     def __aiter__(self) -> Self:
         """Return the watch."""
@@ -93,25 +95,25 @@ class EtcdWatch(AsyncIterator[Changes]):
         assert not self._is_being_read, "two readers of one watch"
         self._is_being_read = True
         try:
-            while not self._ready:
+            while not self._ready_changes:
                 if self._is_over:
                     self._close_stream()
                     raise StopAsyncIteration
                 await self._advance()
         finally:
             self._is_being_read = False
-        changes = self._ready.popleft()
-        self._after = changes.revision
+        changes = self._ready_changes.popleft()
+        self._delivered_revision = changes.revision
         return changes
 
     @property
     def _is_over(self) -> bool:
-        return self._is_ended or self._endpoints.is_closed
+        return self._is_closed or self._endpoints.is_closed
 
     def end(self) -> None:
         """Close the watch and its stream; its reader stops. Idempotent."""
-        self._is_ended = True
-        self._ready.clear()
+        self._is_closed = True
+        self._ready_changes.clear()
         self._close_stream()
 
     async def _advance(self) -> None:
@@ -121,7 +123,7 @@ class EtcdWatch(AsyncIterator[Changes]):
                 await self._open()
             else:
                 self._take(await self._message(self._call))
-                self._failures = 0
+                self._consecutive_failures = 0
         except (NotApplied, OutcomeUnknown) as err:
             self._close_stream()
             if not self._is_over:
@@ -135,10 +137,12 @@ class EtcdWatch(AsyncIterator[Changes]):
         endpoints = self._endpoints
         if self._endpoint is not None:
             endpoints.failed(self._endpoint)
-        self._failures += 1
-        if self._failures == 1:
-            endpoints.log.warning("watch lost its server", error=str(err), revision=self._after)
-        await endpoints.pause(endpoints.pause_s(self._failures))
+        self._consecutive_failures += 1
+        if self._consecutive_failures == 1:
+            endpoints.log.warning(
+                "watch lost its server", error=str(err), revision=self._delivered_revision
+            )
+        await endpoints.pause(endpoints.pause_s(self._consecutive_failures))
 
     async def _open(self) -> None:
         limits = self._endpoints.limits
@@ -151,7 +155,7 @@ class EtcdWatch(AsyncIterator[Changes]):
         self._call = call = self._endpoint.stream(WATCH)
         try:
             async with asyncio.timeout(limits.attempt_s):
-                request = watch_request(self._prefix, max(self._after, 1))
+                request = watch_request(self._prefix, max(self._delivered_revision, 1))
                 created = await self._message(call, request)
         except TimeoutError as err:
             raise OutcomeUnknown(f"{self._endpoint.address}: no answer to a watch") from err
@@ -159,24 +163,24 @@ class EtcdWatch(AsyncIterator[Changes]):
             raise OutcomeUnknown(
                 f"{self._endpoint.address}: the first answer of a watch is not `created`"
             )
-        if created.header.revision < self._after:
+        if created.header.revision < self._delivered_revision:
             await self._check_not_restored()
         self._take(created)
 
     async def _check_not_restored(self) -> None:
         try:
-            revision = await self._store_revision()
+            revision = await self._read_store_revision()
         except (DeadlineExceeded, Unavailable) as err:
             raise OutcomeUnknown(str(err)) from err
-        if revision < self._after:
+        if revision < self._delivered_revision:
             raise Compacted(
-                f"the store is at revision {revision}, before {self._after} which was seen: "
+                f"the store is at revision {revision}, before {self._delivered_revision} which was seen: "
                 "it was restored from a backup",
                 hint=_RELIST_HINT,
             )
 
     async def _message(
-        self, call: _Call, request: pb.WatchRequest | None = None
+        self, call: _WatchCall, request: pb.WatchRequest | None = None
     ) -> pb.WatchResponse:
         """Send a request, if there is one, and return the next message of a stream."""
         assert self._endpoint is not None
@@ -205,7 +209,7 @@ class EtcdWatch(AsyncIterator[Changes]):
         """
         if message.compact_revision:
             raise Compacted(
-                f"changes after revision {self._after} below {self._prefix!r} are forgotten up to "
+                f"changes after revision {self._delivered_revision} below {self._prefix!r} are forgotten up to "
                 f"{message.compact_revision}",
                 hint=_RELIST_HINT,
             )
@@ -217,9 +221,9 @@ class EtcdWatch(AsyncIterator[Changes]):
             self._add(event)
         if not message.fragment:
             self._complete()
-            if not message.events and not message.created and not self._ready:
+            if not message.events and not message.created and not self._ready_changes:
                 # Progress notification: resuming from this revision survives compaction.
-                self._after = max(self._after, message.header.revision)
+                self._delivered_revision = max(self._delivered_revision, message.header.revision)
 
     def _add(self, event: pb.Event) -> None:
         revision = event.kv.mod_revision
@@ -228,20 +232,20 @@ class EtcdWatch(AsyncIterator[Changes]):
         if revision != self._partial_revision:
             self._complete()
             self._partial_revision = revision
-        self._partial.append(change_of(event))
+        self._partial_changes.append(change_of(event))
 
     def _known(self) -> int:
-        return self._ready[-1].revision if self._ready else self._after
+        return self._ready_changes[-1].revision if self._ready_changes else self._delivered_revision
 
     def _complete(self) -> None:
-        if self._partial:
+        if self._partial_changes:
             revision = StoreRevision(self._partial_revision)
-            self._ready.append(Changes(revision, tuple(self._partial)))
-            self._partial = []
+            self._ready_changes.append(Changes(revision, tuple(self._partial_changes)))
+            self._partial_changes = []
 
     def _close_stream(self) -> None:
         """Drop the stream and incomplete changes; those that are ready stay."""
         call, self._call = self._call, None
-        self._partial = []
+        self._partial_changes = []
         if call is not None:
             call.cancel()
