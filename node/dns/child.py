@@ -268,13 +268,13 @@ class _ServerProcess:
             return faults
         if not forwarder.servers():
             faults["none"] = (
-                f"{self._resolv_conf_path} has no usable name server, so containers can only resolve "
-                "names of the cluster: add a `nameserver` line"
+                f"{self._resolv_conf_path} has no usable name server, so containers can only "
+                "resolve names in the cluster: add a `nameserver` line"
             )
         for address in forwarder.loops():
             faults[f"loop {address}"] = (
-                f"the name server {address} in {self._resolv_conf_path} forwards to this node, and is "
-                "not used: name another one"
+                f"the name server {address} in {self._resolv_conf_path} forwards to this node, "
+                "so it is not used: configure a different one"
             )
         return faults
 

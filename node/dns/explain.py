@@ -112,7 +112,7 @@ async def _explain_forwarded(parsed_query: Query, server: DnsServer) -> DnsAnswe
         return DnsAnswer(name, RCode.SERVFAIL.name, source="upstream")
     response, was_cached = await server.forwarder.look_up(question_of(parsed_query))
     if response is None:
-        return DnsAnswer(name, RCode.SERVFAIL.name, source="upstream: no server answered")
+        return DnsAnswer(name, RCode.SERVFAIL.name, source="upstream: no server responded")
     message = dns.message.from_wire(response.data)
     return DnsAnswer(
         name=name,

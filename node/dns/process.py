@@ -23,7 +23,7 @@ from dray.node.systemd_scope import wrap_in_systemd_scope
 
 __all__ = ["server_process"]
 
-SCOPE_DESCRIPTION: Final = "dray: names for containers, also while the node daemon restarts"
+SCOPE_DESCRIPTION: Final = "dray DNS server; keeps running while the node daemon restarts"
 
 
 @contextlib.asynccontextmanager
@@ -71,7 +71,7 @@ async def _start_detached(command: tuple[str, ...], inherited_fds: tuple[int, ..
         process = await _start_process(candidate, inherited_fds)
         if await process.wait() == 0:
             return
-    raise Unavailable(f"the name server does not start: status {process.returncode}")
+    raise Unavailable(f"the DNS server failed to start: exit status {process.returncode}")
 
 
 async def _start_process(
@@ -82,4 +82,4 @@ async def _start_process(
             *command, stdin=asyncio.subprocess.DEVNULL, pass_fds=inherited_fds
         )
     except OSError as error:
-        raise Unavailable(f"the name server does not start: {error.strerror}") from error
+        raise Unavailable(f"the DNS server failed to start: {error.strerror}") from error

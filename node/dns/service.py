@@ -55,7 +55,7 @@ RESTART_BACKOFF_MAX_S: Final = 5.0
 
 
 class NodeDns:
-    """The node's name server. Its methods are called on the agent's event loop."""
+    """The node's DNS server. Its methods are called on the agent's event loop."""
 
     def __init__(
         self,
@@ -67,15 +67,15 @@ class NodeDns:
         resolv_conf: Path = RESOLV_CONF,
         staying: Staying | None = None,
     ) -> None:
-        """Make a name server that does not run yet.
+        """Create the supervisor; `run` starts the server.
 
         Args:
             config: Where to listen, and for whom.
             source: Gossip.
             clock: Measures the time.
             log: Gets a line when something about the upstream servers changes.
-            resolv_conf: The machine's; read again every few seconds.
-            staying: Lets the server answer on when `run` or the whole process ends; None: it ends.
+            resolv_conf: The host's resolv.conf; polled every few seconds.
+            staying: Lets the server outlive `run` and the daemon; None: it exits with them.
         """
         self._config = config
         self._view_source = source
@@ -128,10 +128,10 @@ class NodeDns:
         """
         if self._server_writer is None or not self._is_ready:
             raise FailedPrecondition(
-                "the node's name server does not run", hint="`dray node doctor` says why"
+                "the node's DNS server is not running", hint="run `dray node doctor` on the node"
             )
         if len(self._pending_explains) >= QUESTIONS_MAX:
-            raise Unavailable(f"{QUESTIONS_MAX} other queries are waiting: try again")
+            raise Unavailable(f"{QUESTIONS_MAX} other queries are pending: retry later")
         request_id = next(self._request_ids)
         result: asyncio.Future[DnsAnswer] = asyncio.get_running_loop().create_future()
         self._pending_explains[request_id] = result
@@ -174,7 +174,7 @@ class NodeDns:
                 backoff_s = (
                     RESTART_BACKOFF_S if was_stable else min(2 * backoff_s, RESTART_BACKOFF_MAX_S)
                 )
-                self._log.warning("name server has ended", status=status)
+                self._log.warning("DNS server exited", status=status)
                 await self._clock.sleep(backoff_s)
         finally:
             self._release_previous_server()
@@ -187,7 +187,7 @@ class NodeDns:
         if self._handover_paths is not None:
             previous = await asyncio.to_thread(find_predecessor, self._handover_paths.place)
             if previous is not None and {*listen} == {*previous.bound.addresses()}:
-                self._log.info("the last daemon's name server goes on until there is a new one")
+                self._log.info("the previous daemon's DNS server serves until the new one is ready")
                 self._previous_server = previous
                 self._handover_done.clear()
                 return previous.bound
@@ -233,7 +233,7 @@ class NodeDns:
         self._is_ready = False
         for pending in self._pending_explains.values():
             if not pending.done():
-                pending.set_exception(Unavailable("the node's name server has stopped: try again"))
+                pending.set_exception(Unavailable("the node's DNS server exited: retry the query"))
 
     # ---- to the server
 
@@ -312,7 +312,7 @@ class NodeDns:
             if kind == Kind.READY:
                 self._is_ready = True
                 (self.process_id,) = arguments
-                self._log.info("names are answered", process=self.process_id)
+                self._log.info("DNS server ready", process=self.process_id)
                 self._release_previous_server()
             elif kind == Kind.STATUS:
                 self._on_status(*arguments)
@@ -323,7 +323,7 @@ class NodeDns:
         self._counts = counts
         if servers != self._upstreams:
             self._upstreams = servers
-            self._log.info("name servers of the machine", servers=servers)
+            self._log.info("upstream DNS servers changed", servers=servers)
         previous = self._faults
         now_s = self._clock.unix_s()
         self._faults = {
@@ -331,7 +331,7 @@ class NodeDns:
             for subject, message in faults.items()
         }
         for subject in faults.keys() - previous.keys():
-            self._log.warning("name server has a fault", fault=faults[subject])
+            self._log.warning("DNS server fault", fault=faults[subject])
 
     def _on_explanation(
         self, request_id: int, explanation: DnsAnswer | None, message: str = "", hint: str = ""

@@ -161,7 +161,7 @@ def _attach_reuseport_filter(bound: socket.socket, count: int) -> None:
 
 
 def _make_bind_error(address: HostPort, protocol: str, error: OSError) -> Unavailable:
-    hint = "trying again"
+    hint = "retrying"
     if error.errno == errno.EADDRINUSE:
         hint = (
             f"find the program that uses the port with `ss -lnp sport = :{address.port}`, "
@@ -170,5 +170,5 @@ def _make_bind_error(address: HostPort, protocol: str, error: OSError) -> Unavai
     elif error.errno in (errno.EACCES, errno.EPERM):
         hint = "the daemon needs root, or CAP_NET_BIND_SERVICE"
     return Unavailable(
-        f"the name server cannot listen on {address} ({protocol}): {error.strerror}", hint=hint
+        f"the DNS server cannot listen on {address} ({protocol}): {error.strerror}", hint=hint
     )

@@ -40,6 +40,6 @@ async def _receive_exactly(connection: socket.socket, size: int) -> bytes:
     while len(received) < size:
         part = await loop.sock_recv(connection, size - len(received))
         if not part:
-            raise ConnectionResetError("the connection ended within a message")
+            raise ConnectionResetError("the connection closed in the middle of a message")
         received += part
     return bytes(received)

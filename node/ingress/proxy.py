@@ -84,7 +84,7 @@ class Proxy:
                 continue
             if load_error and load_error != last_logged:
                 last_logged = load_error
-                self._log.warning("the proxy does not take its routes", error=load_error)
+                self._log.warning("the ingress proxy failed to load its routes", error=load_error)
             await self._clock.sleep(RETRY_INTERVAL_S)
             self._config_changed.set()
 

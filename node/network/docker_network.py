@@ -50,7 +50,7 @@ class EngineNetworks:
         except EngineRefusal as error:
             if error.status == 404:
                 return None
-            raise _make_engine_error("look for", error) from error
+            raise _make_engine_error("inspect", error) from error
         network = _parse_network(response)
         if network.is_open or network.containers:
             return network
@@ -77,7 +77,8 @@ class EngineNetworks:
         try:
             info: Answer = await self._client.call("GET", "/info")
         except EngineRefusal as error:
-            raise _make_engine_error("describe", error) from error
+            message = f"`docker info` failed: {one_line(error.message)}"
+            raise FailedPrecondition(message, retryable=True) from error
         return info
 
     async def _has_stopped_containers(self) -> bool:
@@ -87,7 +88,7 @@ class EngineNetworks:
         try:
             containers = await self._client.call("GET", "/containers/json", query=query)
         except EngineRefusal as error:
-            raise _make_engine_error("look into", error) from error
+            raise _make_engine_error("list the containers of", error) from error
         return bool(containers)
 
     async def create(self, network: DockerNetwork) -> None:
@@ -133,7 +134,7 @@ class EngineNetworks:
         try:
             containers = (await self._client.call("GET", _NETWORK_API_PATH)).get("Containers") or {}
         except EngineRefusal as error:
-            raise _make_engine_error("look into", error) from error
+            raise _make_engine_error("list the containers of", error) from error
         indexes = set()
         for container_id in containers:
             # A container that ends meanwhile is left out.
@@ -173,5 +174,6 @@ def _parse_network(response: dict[str, Any]) -> DockerNetwork:
 def _make_engine_error(verb: str, error: EngineRefusal) -> FailedPrecondition:
     message = one_line(error.message)
     return FailedPrecondition(
-        f"the Docker Engine did not {verb} the network {DOCKER_NETWORK}: {message}", retryable=True
+        f"the Docker Engine failed to {verb} the network {DOCKER_NETWORK}: {message}",
+        retryable=True,
     )

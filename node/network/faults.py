@@ -28,7 +28,7 @@ class NetworkFaults:
         before, current = self._faults_by_source.get(source, {}), dict[str, Fault]()
         for message in messages:
             if message not in before:
-                self._log.warning("network has a fault", reason=message)
+                self._log.warning("network fault", reason=message)
             since_s = self._clock.unix_s()
             current[message] = before.get(message) or Fault(
                 FaultKind.NETWORK_BROKEN, since_s, message

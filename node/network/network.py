@@ -143,7 +143,7 @@ class OverlayNetwork:
     async def _try_apply_peer_changes(self, before: NetworkConfig, config: NetworkConfig) -> bool:
         """Change the entries of peers that came, went or moved; False: a repair is needed.
 
-        This does not check the machine, which takes many times as long; `keep` does so later.
+        This does not check the host, which takes many times as long; `keep` does so later.
         """
         if not self._is_healthy() or config == before:
             return False
@@ -153,7 +153,7 @@ class OverlayNetwork:
         try:
             await self._host_worker.run(kernel.apply_steps, steps, "")
         except CommandFailed:
-            return False  # something has changed the machine since the last check
+            return False  # something has changed the host since the last check
         await self._table_writer.write()
         return True
 
@@ -175,7 +175,7 @@ class OverlayNetwork:
                 break
             self._repair_count += 1
             for step in repair_plan.steps[:LOGGED_MAX]:
-                self._log.info("network is repaired", reason=step.problem)
+                self._log.info("repairing network", reason=step.problem)
             await self._apply_plan(config, repair_plan, observed)
         else:
             raise CommandFailed(f"{repair_plan.steps[0].problem}, and repairing it did not help")
@@ -186,7 +186,7 @@ class OverlayNetwork:
     async def _apply_plan(
         self, config: NetworkConfig, repair_plan: Plan, observed: ObservedNetwork
     ) -> None:
-        # First: an engine with the nftables backend wants a machine that forwards packets.
+        # First: an engine with the nftables backend wants a host that forwards packets.
         await self._host_worker.run(kernel.apply_steps, repair_plan.steps, observed.forward_chain)
         for step in repair_plan.steps:
             if step.kind is StepKind.REMOVE_DOCKER_NETWORK:
@@ -239,7 +239,7 @@ class OverlayNetwork:
 
         Raises:
             FailedPrecondition: The node has not been told of its network yet.
-            DrayError: The machine cannot be checked: a tool is missing …
+            DrayError: The host cannot be checked: a tool is missing …
         """
         if self._config is None:
             raise FailedPrecondition(
@@ -251,7 +251,7 @@ class OverlayNetwork:
     # ---- the loops -------------------------------------------------------------------------------
 
     async def keep(self) -> None:
-        """Check and repair whenever the machine's network changes, and periodically; forever."""
+        """Check and repair whenever the host's network changes, and periodically; forever."""
         interval = CheckInterval()
         with NetworkWatcher(self._table_writer.is_own_change) as changes:
             while True:

@@ -98,7 +98,7 @@ class PeerPaths:
 
 
 def reduced_mtus(observed: ObservedNetwork) -> dict[str, int]:
-    """Return the path MTUs that the machine's routes have, by the peers' subnets."""
+    """Return the path MTUs that the host's routes have, by the peers' subnets."""
     routes = [route for route in observed.routes if route.device == TUNNEL and route.mtu]
     return {route.destination: route.mtu for route in routes}
 
@@ -109,13 +109,13 @@ def path_mtu_problem(peer: NetworkPeer, path_mtu: int, tunnel_mtu: int) -> str:
     return (
         f"packets of more than {outside} bytes do not reach {peer.address} and back, "
         f"although the interface allows {wanted}: smaller ones are used for it. Set the "
-        "MTU of both machines to what the network between them supports (ip link set … "
+        "MTU of both hosts to what the network between them supports (ip link set … "
         f"mtu {outside})"
     )
 
 
 def _describe_unreachable(peer: NetworkPeer) -> str:
     return (
-        f"{peer.address} does not answer through the tunnel, although gossip reaches it: "
+        f"{peer.address} does not respond through the tunnel, although gossip reaches it: "
         f"open UDP port {TUNNEL_PORT} between all nodes"
     )

@@ -154,7 +154,7 @@ class Mirror:
         """
         if revision < min(before, self._revision) and not self._restore_detected.is_set():
             self._log.error(
-                "store went back",
+                "store revision went backwards",
                 revision=revision,
                 reason=f"{before} was seen before",
                 hint="etcd was restored from a backup",
@@ -177,7 +177,7 @@ class Mirror:
                 failures = 0
                 await self._watch_until_restore(revision)
             except Compacted as error:
-                self._log.warning("store is listed again", error=str(error))
+                self._log.warning("reloading the store cache", error=str(error))
             except (Unavailable, DeadlineExceeded) as error:
                 failures += 1
                 if failures == 1:
@@ -278,7 +278,5 @@ def _no_cluster_error() -> FailedPrecondition:
 def _migrated_error() -> FailedPrecondition:
     return FailedPrecondition(
         "the cluster uses certificates now, and another etcd",
-        hint=(
-            "add this machine to it with `dray join`; run `dray token --manager` there for a token"
-        ),
+        hint=("add this host to it with `dray join`; run `dray token --manager` there for a token"),
     )

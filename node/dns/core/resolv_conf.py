@@ -87,7 +87,7 @@ def container_resolv_conf(
     Args:
         servers: Addresses of the node's server.
         project: The container's project.
-        machine_search: The machine's search domains, put last.
+        machine_search: The host's search domains, put last.
         dns: Name servers that the service names, for names that are not the cluster's.
         dns_search: Search domains that the service names, in place of the project's; "." for none.
         dns_opt: Options that the service names; each replaces ours of the same name.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field, fields
 
 from dray.errors import InvalidRequest
 from dray.names import ClusterId, NodeId
@@ -41,6 +41,11 @@ class Identity:
     def sender(self, incarnation: int) -> Sender:
         """Return the sender header of this node's datagrams."""
         return Sender(self.node_id, self.life, incarnation, self.name, self.address)
+
+
+def _bounds(low: float, high: float) -> dict[str, tuple[float, float]]:
+    """Return the field metadata that holds a parameter's inclusive range."""
+    return {"bounds": (low, high)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,37 +98,37 @@ class Parameters:
             facts reappear briefly.
     """
 
-    probe_period_s: float = 1.0
-    probe_timeout_min_s: float = 0.12
-    probe_timeout_max_s: float = 0.5
-    verdict_factor: float = 3.0
-    helpers: int = 3
-    parallel_probes: int = 4
-    witnesses: int = 7
-    confirmations: int = 3
-    suspicion_s: float = 1.2
-    suspicion_factor: float = 4.0
-    verify_pings: int = 4
-    verify_gap_s: float = 0.15
-    last_chances: int = 3
-    last_chance_gap_s: float = 0.12
-    contact_s: float = 1.0
-    reach_timeout_s: float = 0.5
-    refused_s: float = 0.6
-    stalled_check_s: float = 1.0
-    stalled_s: float = 30.0
-    health_max: int = 8
-    gossip_period_s: float = 0.2
-    gossip_fanout: int = 3
-    spread_factor: int = 4
-    join_period_s: float = 1.0
-    heal_period_s: float = 2.0
-    sync_after_s: float = 0.6
-    sync_period_s: float = 0.5
-    sync_busy_s: float = 2.0
-    pull_timeout_s: float = 5.0
-    gone_keep_s: float = 3_600.0
-    tombstone_keep_s: float = 600.0
+    probe_period_s: float = field(default=1.0, metadata=_bounds(0.05, 60.0))
+    probe_timeout_min_s: float = field(default=0.12, metadata=_bounds(0.01, 30.0))
+    probe_timeout_max_s: float = field(default=0.5, metadata=_bounds(0.01, 30.0))
+    verdict_factor: float = field(default=3.0, metadata=_bounds(1.5, 10.0))
+    helpers: int = field(default=3, metadata=_bounds(0, 8))
+    parallel_probes: int = field(default=4, metadata=_bounds(1, 16))
+    witnesses: int = field(default=7, metadata=_bounds(1, 32))
+    confirmations: int = field(default=3, metadata=_bounds(1, 8))
+    suspicion_s: float = field(default=1.2, metadata=_bounds(0.1, 600.0))
+    suspicion_factor: float = field(default=4.0, metadata=_bounds(1.0, 20.0))
+    verify_pings: int = field(default=4, metadata=_bounds(1, 16))
+    verify_gap_s: float = field(default=0.15, metadata=_bounds(0.01, 10.0))
+    last_chances: int = field(default=3, metadata=_bounds(0, 16))
+    last_chance_gap_s: float = field(default=0.12, metadata=_bounds(0.01, 10.0))
+    contact_s: float = field(default=1.0, metadata=_bounds(0.0, 60.0))
+    reach_timeout_s: float = field(default=0.5, metadata=_bounds(0.05, 10.0))
+    refused_s: float = field(default=0.6, metadata=_bounds(0.0, 60.0))
+    stalled_check_s: float = field(default=1.0, metadata=_bounds(0.1, 60.0))
+    stalled_s: float = field(default=30.0, metadata=_bounds(1.0, 600.0))
+    health_max: int = field(default=8, metadata=_bounds(0, 32))
+    gossip_period_s: float = field(default=0.2, metadata=_bounds(0.02, 60.0))
+    gossip_fanout: int = field(default=3, metadata=_bounds(0, 16))
+    spread_factor: int = field(default=4, metadata=_bounds(1, 16))
+    join_period_s: float = field(default=1.0, metadata=_bounds(0.05, 60.0))
+    heal_period_s: float = field(default=2.0, metadata=_bounds(0.1, 600.0))
+    sync_after_s: float = field(default=0.6, metadata=_bounds(0.0, 60.0))
+    sync_period_s: float = field(default=0.5, metadata=_bounds(0.05, 60.0))
+    sync_busy_s: float = field(default=2.0, metadata=_bounds(0.0, 60.0))
+    pull_timeout_s: float = field(default=5.0, metadata=_bounds(0.1, 60.0))
+    gone_keep_s: float = field(default=3_600.0, metadata=_bounds(1.0, 604_800.0))
+    tombstone_keep_s: float = field(default=600.0, metadata=_bounds(1.0, 604_800.0))
 
     def __post_init__(self) -> None:
         """Check every bound.
@@ -131,7 +136,8 @@ class Parameters:
         Raises:
             InvalidRequest: Naming the number and its bound.
         """
-        for name, low, high in BOUNDS:
+        for parameter in fields(self):
+            name, (low, high) = parameter.name, parameter.metadata["bounds"]
             value = getattr(self, name)
             if not low <= value <= high:
                 raise InvalidRequest(f"gossip {name} is {value:g}, allowed is {low:g} to {high:g}")
@@ -145,38 +151,3 @@ class Parameters:
                 "gossip needs confirmations <= witnesses",
                 hint=f"{self.confirmations}, {self.witnesses}",
             )
-
-
-BOUNDS = (
-    ("probe_period_s", 0.05, 60.0),
-    ("probe_timeout_min_s", 0.01, 30.0),
-    ("probe_timeout_max_s", 0.01, 30.0),
-    ("verdict_factor", 1.5, 10.0),
-    ("helpers", 0, 8),
-    ("parallel_probes", 1, 16),
-    ("witnesses", 1, 32),
-    ("confirmations", 1, 8),
-    ("suspicion_s", 0.1, 600.0),
-    ("suspicion_factor", 1.0, 20.0),
-    ("verify_pings", 1, 16),
-    ("verify_gap_s", 0.01, 10.0),
-    ("last_chances", 0, 16),
-    ("last_chance_gap_s", 0.01, 10.0),
-    ("contact_s", 0.0, 60.0),
-    ("reach_timeout_s", 0.05, 10.0),
-    ("refused_s", 0.0, 60.0),
-    ("stalled_check_s", 0.1, 60.0),
-    ("stalled_s", 1.0, 600.0),
-    ("health_max", 0, 32),
-    ("gossip_period_s", 0.02, 60.0),
-    ("gossip_fanout", 0, 16),
-    ("spread_factor", 1, 16),
-    ("join_period_s", 0.05, 60.0),
-    ("heal_period_s", 0.1, 600.0),
-    ("sync_after_s", 0.0, 60.0),
-    ("sync_period_s", 0.05, 60.0),
-    ("sync_busy_s", 0.0, 60.0),
-    ("pull_timeout_s", 0.1, 60.0),
-    ("gone_keep_s", 1.0, 604_800.0),
-    ("tombstone_keep_s", 1.0, 604_800.0),
-)

@@ -5,7 +5,7 @@ order in which they are to be carried out. It has no clock, no socket and no ran
 generator that it was given: the same events with the same seed give the same effects. The driver
 promises:
 
-- `now_s` is monotonic. A jump forward (a paused machine) is passed on as it is: the core detects
+- `now_s` is monotonic. A jump forward (a paused host) is passed on as it is: the core detects
   it.
 - Effects are carried out in order. A datagram may be lost, delayed, duplicated or reordered.
 - A timer fires once, at or after its time. A later `ArmTimer` of the same key replaces it: the

@@ -255,21 +255,19 @@ class SwimCore:
             if member is None or not is_present(member):
                 continue
             if contact.streamed >= BLOCKED_PROBES:
-                text = f"{member.name} answers gossip over TCP but not over UDP: open UDP port "
+                text = f"{member.name} responds to gossip over TCP but not UDP: open UDP port "
                 faults.append((FaultKind.UDP_BLOCKED, f"{text}{member.gossip_port} between nodes"))
             elif contact.missed >= ONE_WAY_PROBES and self._contacts.heard_within(
                 node_id, 2.0 * ONE_WAY_PROBES * self._parameters.probe_period_s, now_s
             ):
-                text = f"{member.name} is heard but does not answer: look for a filter or route "
-                faults.append((FaultKind.ONE_WAY_LINK, f"{text}that works in one direction"))
+                text = f"{member.name} reaches this node but does not respond to its probes: "
+                faults.append((FaultKind.ONE_WAY_LINK, f"{text}look for a one-way filter or route"))
         if now_s - self._clone_seen_at_s < CLONE_FAULT_TTL_S:
             text = "another daemon uses this node's id: one of the two has a copied data "
-            faults.append((FaultKind.CLONE, f"{text}folder; remove it there"))
+            faults.append((FaultKind.CLONE, f"{text}directory; remove the copy"))
         lateness_s = self._local_health.lateness_s(now_s)
         if lateness_s >= LAG_FAULT_THRESHOLD_S:
-            text = (
-                f"the gossip loop was {lateness_s:.1f} s late: the machine has too little CPU time"
-            )
+            text = f"the gossip loop lagged by {lateness_s:.1f} s: the node is short of CPU time"
             faults.append((FaultKind.DAEMON_LATE, text))
         return tuple(faults)
 

@@ -2,7 +2,7 @@
 
 It reads the UDP socket until it is empty whenever it becomes readable, at a third of the cost of a
 datagram transport; encrypts and decrypts everything (`sealing`); makes and answers the connections
-that the core asks for; measures how late its own loop runs; and watches the next member's machine
+that the core asks for; measures how late its own loop runs; and watches the next member's host
 (`echoes`). The core is only called from this loop.
 """
 

@@ -12,7 +12,7 @@ from dray.node.core.icmp import echo_request, parse_echo_reply
 
 __all__ = ["EchoSocket"]
 
-REPLIES_MAX: Final = 16  # read at a time; other programs' pings of the same machine are among them
+REPLIES_MAX: Final = 16  # read at a time; other programs' pings of the same host are among them
 _SOL_RAW: Final = 255  # linux/icmp.h: the set bits of a filter are the types that are dropped
 _ICMP_FILTER: Final = 1
 _ECHO_REPLY_ONLY_FILTER: Final = struct.pack("=I", 0xFFFF_FFFE)
@@ -35,7 +35,7 @@ class EchoSocket:
             return
         with contextlib.suppress(OSError):  # no carrier or no route is silence as well
             if host != self._connected_host:
-                self._socket.connect((host, 0))  # the kernel leaves out other machines' packets
+                self._socket.connect((host, 0))  # the kernel leaves out other hosts' packets
                 self._connected_host = host
             self._socket.send(self._echo_request)
 

@@ -37,7 +37,7 @@ _LENGTH_PREFIX: Final = struct.Struct(">I")
 
 
 def is_loopback(host: str) -> bool:
-    """Return whether an address is one that only this machine reaches."""
+    """Return whether an address is one that only this host reaches."""
     return ipaddress.ip_address(host).is_loopback
 
 
@@ -83,7 +83,7 @@ def _bind_or_close(unbound: socket.socket, address: Address) -> socket.socket:
         unbound.close()
         raise Unavailable(
             f"gossip cannot bind {address.host} port {address.port}: {error.strerror}",
-            hint="is another daemon running, or does the address belong to another machine?",
+            hint="is another daemon running, or does the address belong to another host?",
         ) from error
     return unbound
 
@@ -131,7 +131,7 @@ async def probe(to: Address, data: bytes, deadline_s: float) -> tuple[ReachKind,
     except ConnectionRefusedError:
         reach = ReachKind.REFUSED
     except (OSError, TimeoutError):
-        # Silence: a filter, a route, a machine that is gone; or accepted, and then nothing. When it
+        # Silence: a filter, a route, a host that is gone; or accepted, and then nothing. When it
         # was this loop that came too late, the kernel has connected meanwhile.
         if _is_connected(connecting):
             reach = ReachKind.ACCEPTED

@@ -62,13 +62,13 @@ def _plan_forward_rules(observed: ObservedNetwork) -> Iterator[Step]:
             yield Step(
                 StepKind.FORWARD_RULE,
                 f"{match} -j ACCEPT",
-                f"the machine's firewall does not accept containers' packets ({match})",
+                f"the host's firewall does not accept containers' packets ({match})",
             )
 
 
 def _plan_input_rules(layout: Layout, observed: ObservedNetwork) -> Iterator[Step]:
     gateway = f"-d {layout.gateway}/32"
-    dns_problem = "the machine's firewall does not accept containers' DNS queries"
+    dns_problem = "the host's firewall does not accept containers' DNS queries"
     for rule, problem in (
         (
             f"{gateway} -i {BRIDGE} -p udp -m udp --dport {_DNS_PORT} -j ACCEPT",
@@ -80,7 +80,7 @@ def _plan_input_rules(layout: Layout, observed: ObservedNetwork) -> Iterator[Ste
         ),
         (
             f"{gateway} -i {TUNNEL} -p icmp -m icmp --icmp-type 8 -j ACCEPT",
-            "the machine's firewall does not accept other nodes' pings through the tunnel",
+            "the host's firewall does not accept other nodes' pings through the tunnel",
         ),
     ):
         if f"-A INPUT {rule}" not in observed.input_rules:

@@ -123,7 +123,7 @@ def allocate(pool: Pool, task_id: TaskId, now_unix_s: float) -> Allocated | NoAd
         )
     wait_s = max(0.0, oldest_s + QUARANTINE_MIN_S - now_unix_s)
     return NoAddress(
-        f"all addresses of {pool.subnet} are in use, or were until a moment ago: the "
+        f"all addresses of {pool.subnet} are in use or were just released: the "
         f"next one is free in {wait_s:.0f} s",
         True,
         wait_s,

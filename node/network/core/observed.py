@@ -71,7 +71,7 @@ class Route:
         device: Interface; empty for one without.
         kind: "unicast", "unreachable" …
         gateway: Router; empty: on the link.
-        source: Source address for packets of the machine itself; empty: none is set.
+        source: Source address for packets of the host itself; empty: none is set.
         metric: Lower ones win.
         mtu: Of this route, bytes; 0: the interface's.
     """

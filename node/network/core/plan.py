@@ -120,7 +120,7 @@ def plan(
             # Without forwarding Docker's nftables backend refuses to make a network.
             steps += _plan_sysctls(observed, ("net.ipv4.ip_forward",))
             return Plan((*steps, *_plan_docker_network(config, observed, mtu)))
-        waiting = ("the Docker Engine does not answer, and the containers' bridge does not exist",)
+        waiting = ("the Docker Engine does not respond, and the containers' bridge does not exist",)
     else:
         steps += _plan_bridge(config, observed)
     steps += _plan_tunnel(config, observed, mtu)
@@ -149,8 +149,8 @@ def _find_blockers(config: NetworkConfig, observed: ObservedNetwork) -> Iterator
         )
     elif not list(find_links_with_address(config.address, observed.links)):
         yield (
-            f"no interface of this machine has the advertised address {config.address}: "
-            "`dray readdress` changes it, or with an etcd of your own the setting `advertise`"
+            f"no interface of this host has the advertised address {config.address}: "
+            "change it with `dray readdress`, or with the setting `advertise` if etcd is external"
         )
     yield from range_conflicts(
         (config.range_cidr, config.vip_range_cidr),

@@ -63,7 +63,7 @@ async def probe_connectivity(
     """Send test traffic as containers would, and return the results.
 
     Args:
-        config: The node's network, on a machine where the plan finds nothing amiss.
+        config: The node's network, on a host where the plan finds nothing amiss.
         tunnel_mtu: Size of the largest packet, bytes.
         known: Addresses of the cluster's containers.
 
@@ -124,7 +124,7 @@ def connectivity_problems(config: NetworkConfig, found: Connectivity) -> Iterato
     open_command = open_ports_command((f"{TUNNEL_PORT}/udp",), found.tools)
     for peer in found.unreachable:
         yield (
-            f"{peer.address} does not answer through the tunnel",
+            f"{peer.address} does not respond through the tunnel",
             (
                 f"open UDP port {TUNNEL_PORT} between all nodes; if that node is down, ignore "
                 f"this: {open_command}"
@@ -134,13 +134,13 @@ def connectivity_problems(config: NetworkConfig, found: Connectivity) -> Iterato
         yield path_mtu_problem(peer, size, found.tunnel_mtu), ""
     for peer in found.without_containers:
         yield (
-            f"the node {peer.address} answers, but its containers do not",
+            f"the node {peer.address} responds, but its containers do not",
             "run there: dray node doctor",
         )
     resolver = layout(config).gateway
     if found.names == "refused":
         yield (
-            f"containers get no answers from the name server at {resolver}",
+            f"containers get no response from the DNS server at {resolver}",
             "start the daemon: systemctl start dray-node",
         )
     elif found.names == "silent":

@@ -159,7 +159,7 @@ class Firewall:
 
 
 def _read_conntrack_timeouts_s() -> dict[str, int]:
-    """Return the machine's timeouts of TCP connections, seconds by state."""
+    """Return the host's timeouts of TCP connections, seconds by state."""
     directory = Path("/proc/sys/net/netfilter")
     files = {
         state: directory / f"nf_conntrack_tcp_timeout_{_SYSCTL_NAMES_BY_STATE.get(state, state)}"

@@ -3,7 +3,7 @@
 A bridge does not send a frame back through the port that it came from unless that port is in
 hairpin mode. It is set by netlink: the tool `bridge`, started for each new container, took a tenth
 of the network's processor time while many containers started, and a write to the port's file in
-/sys spins while others change the machine's network.
+/sys spins while others change the host's network.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Hairpins:
     def allow(self) -> None:
         """Set hairpin mode on every port that has joined the bridge since the last call.
 
-        What fails is tried again with the next call; the check of the machine reports it.
+        What fails is tried again with the next call; the check of the host reports it.
         """
         ports = bridge_ports()
         new = ports - self._configured_ports

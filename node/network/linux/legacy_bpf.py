@@ -29,7 +29,7 @@ _LEGACY_FILTER_PRIORITY: Final = 0xD7A9 << 16  # only dray's filter has it; thos
 
 
 def detach_former_bpf() -> None:
-    """Detach them from the tunnel and the containers' interfaces; most machines have none."""
+    """Detach them from the tunnel and the containers' interfaces; most hosts have none."""
     with contextlib.suppress(OSError), rtnetlink_socket() as netlink_socket:
         for name in (TUNNEL, *bridge_ports()):
             if index := interface_index(name):

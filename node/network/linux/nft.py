@@ -98,9 +98,11 @@ class Nft:
                 failed, output, errors = self._ensure_started().ask(text.encode(), flags)
             except TimeoutError as error:
                 self._stop_helper()
-                raise DeadlineExceeded(f"nft did not end within {TOOL_TIMEOUT_S:g} s") from error
+                raise DeadlineExceeded(f"nft timed out after {TOOL_TIMEOUT_S:g} s") from error
             except (EOFError, OSError) as error:
-                raise CommandFailed(f"nft: its process ended{self._stop_helper()}") from error
+                raise CommandFailed(
+                    f"nft: helper process terminated{self._stop_helper()}"
+                ) from error
         if failed:
             error_text = " ".join(errors.decode(errors="replace").split())
             raise CommandFailed(f"nft: {error_text[:OUTPUT_CHARACTERS_MAX] or 'failed'}")

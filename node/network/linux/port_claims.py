@@ -1,6 +1,6 @@
 """Reserves published ports by binding a socket to each, so no other program can use them.
 
-The nftables table takes a published port's packets before a program of the machine that listens on
+The nftables table takes a published port's packets before a program of the host that listens on
 it. A port that is taken already is therefore not published, and a program that starts later gets
 "address already in use".
 """
@@ -74,7 +74,7 @@ class Claims:
 
     def _bind_and_record(self, claim: Claim, owner: str, *, takes_over: bool) -> str:
         if len(self._sockets_and_owners) >= CLAIMS_MAX:
-            return f"this node publishes {CLAIMS_MAX} ports already, the most it can"
+            return f"this node publishes {CLAIMS_MAX} ports already, which is the limit"
         bound_socket: socket.socket | None = None
         try:
             bound_socket = _bind_port(claim)
@@ -84,7 +84,7 @@ class Claims:
             if error.errno != errno.EADDRINUSE:
                 return f"port {claim} cannot be bound: {os.strerror(error.errno or 0)}"
             if not takes_over:
-                return f"port {claim} is used by another program on the machine"
+                return f"port {claim} is used by another program on the host"
         self._sockets_and_owners[claim] = (bound_socket, owner)
         return ""
 

@@ -111,7 +111,7 @@ def unpack_assignment(data: bytes, mod_revision: StoreRevision) -> Assignment:
     """
     if data[:1] not in _KNOWN_FORMAT_BYTES:
         raise DamagedValue(
-            f"an assignment of {len(data)} bytes is not in form {_FORMAT_V1} or {_FORMAT_WITH_DEVICES}",
+            f"an assignment of {len(data)} bytes has an unknown format",
             hint="this version of dray cannot read it; upgrade this scheduler",
         )
     try:

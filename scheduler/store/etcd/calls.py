@@ -422,7 +422,7 @@ class Endpoints:
         except grpc.aio.AioRpcError as err:
             if self._is_token_expired(err):
                 self._token = ""
-                raise NotApplied(f"{endpoint.address}: the log-in has expired") from err
+                raise NotApplied(f"{endpoint.address}: the auth token has expired") from err
             raise classify_rpc_error(err, endpoint.address) from err
         except asyncio.CancelledError as err:
             if is_task_cancelled():

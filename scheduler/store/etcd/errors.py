@@ -77,7 +77,7 @@ def refusal_error(code: grpc.StatusCode, details: str) -> DrayError:
                 text, hint=_NO_SPACE_HINT if _NO_SPACE_MESSAGE in details else ""
             )
         case grpc.StatusCode.OUT_OF_RANGE:
-            return Compacted(text, hint="list again, then go on from that revision")
+            return Compacted(text, hint="list again, then resume from that revision")
         case grpc.StatusCode.NOT_FOUND if "lease" in details:
             return LeaseLost(text)
         case grpc.StatusCode.NOT_FOUND if "member" in details:

@@ -162,7 +162,7 @@ class EtcdMembers:
         if other is not None:
             raise AlreadyExists(
                 f"etcd has another server named {name}, at {', '.join(other.peer_urls)}",
-                hint="give this machine another name, or take that one out first",
+                hint="give this host another name, or remove that member first",
             )
         if known is None and has_data:
             raise FailedPrecondition(
@@ -253,7 +253,7 @@ class EtcdMembers:
 
     async def _remove_member(self, member: EtcdMember) -> None:
         request = pb.MemberRemoveRequest(id=member.member_id)
-        refused = f"without {_display_name(member)}, etcd would lose its majority"
+        refused = f"without {_display_name(member)}, etcd would lose its quorum"
         try:
             await self._endpoints.unary(_MEMBER_REMOVE_METHOD, request, Effect.SAME_TWICE)
         except NotFound:  # the response to an earlier attempt was lost

@@ -58,7 +58,7 @@ async def save_snapshot(
         await _stream_snapshot(endpoint, write)
     except grpc.aio.AioRpcError as error:
         raise Unavailable(
-            f"etcd's data did not arrive completely: {error.details()}", hint="try again"
+            f"the etcd snapshot is incomplete: {error.details()}", hint="try again"
         ) from error
     finally:
         await endpoints.close()
@@ -86,5 +86,5 @@ async def _stream_snapshot(endpoint: Endpoint, write: Callable[[bytes], None]) -
     await asyncio.to_thread(take, bytes(buffer[:-_DIGEST_BYTES]))
     expected_digest = bytes(buffer[-_DIGEST_BYTES:])
     if expected_digest != digest.digest():
-        raise PeerMisbehaved("etcd's data was damaged on the way", hint="try again")
+        raise PeerMisbehaved("the etcd snapshot has a wrong checksum", hint="try again")
     await asyncio.to_thread(write, expected_digest)

@@ -209,7 +209,7 @@ class EtcdStore:
                 call.cancel()
             if isinstance(response, pb.LeaseKeepAliveResponse):
                 return response
-            raise OutcomeUnknown(f"{endpoint.address}: the stream ended without an answer")
+            raise OutcomeUnknown(f"{endpoint.address}: the stream closed without a response")
 
         response = await self._endpoints.call(
             attempt, what=_LEASE_KEEP_ALIVE_METHOD.path, effect=Effect.NONE

@@ -1,17 +1,17 @@
 """Implements an etcd watch that reconnects without losing or repeating a change.
 
 The iterator reads one stream directly, with no background task; it queues only the last message's
-changes, and etcd buffers for a slow reader. `_delivered_revision` is the last revision delivered. When the
-stream breaks, the next one resumes from there, perhaps on another server.
+changes, and etcd buffers for a slow reader. When the stream breaks, the next one resumes from
+`_delivered_revision`, perhaps on another server.
 
 Three properties of etcd's watches need care:
 
-- A stream starts *at* a revision. It is started at `_delivered_revision`, not after it, and known changes are
-  dropped: a server forgets a delete that happened exactly at a compaction's revision, and does not
-  tell a watch that starts there (seen with 3.4.23).
+- A stream starts *at* a revision. It is started at `_delivered_revision`, not after it, and known
+  changes are dropped: a server forgets a delete that happened exactly at a compaction's revision,
+  and does not tell a watch that starts there (seen with 3.4.23).
 - A watch that starts at a future revision waits silently, also after a restore from a backup. When
-  a server is behind `_delivered_revision`, a linearizable read distinguishes a lagging server from a restored
-  store.
+  a server is behind `_delivered_revision`, a linearizable read distinguishes a lagging server from
+  a restored store.
 - Large responses are fragmented, which may split a revision. A revision's changes are held back
   until they are known to be complete.
 """
@@ -158,10 +158,12 @@ class EtcdWatch(AsyncIterator[Changes]):
                 request = watch_request(self._prefix, max(self._delivered_revision, 1))
                 created = await self._message(call, request)
         except TimeoutError as err:
-            raise OutcomeUnknown(f"{self._endpoint.address}: no answer to a watch") from err
+            raise OutcomeUnknown(
+                f"{self._endpoint.address}: no response to a watch request"
+            ) from err
         if not created.created:
             raise OutcomeUnknown(
-                f"{self._endpoint.address}: the first answer of a watch is not `created`"
+                f"{self._endpoint.address}: the first response of a watch is not `created`"
             )
         if created.header.revision < self._delivered_revision:
             await self._check_not_restored()
@@ -174,8 +176,8 @@ class EtcdWatch(AsyncIterator[Changes]):
             raise OutcomeUnknown(str(err)) from err
         if revision < self._delivered_revision:
             raise Compacted(
-                f"the store is at revision {revision}, before {self._delivered_revision} which was seen: "
-                "it was restored from a backup",
+                f"the store is at revision {revision}, but {self._delivered_revision} was seen "
+                "before: it was restored from a backup",
                 hint=_RELIST_HINT,
             )
 
@@ -209,8 +211,8 @@ class EtcdWatch(AsyncIterator[Changes]):
         """
         if message.compact_revision:
             raise Compacted(
-                f"changes after revision {self._delivered_revision} below {self._prefix!r} are forgotten up to "
-                f"{message.compact_revision}",
+                f"changes after revision {self._delivered_revision} below {self._prefix!r} were "
+                f"compacted up to {message.compact_revision}",
                 hint=_RELIST_HINT,
             )
         if message.canceled:

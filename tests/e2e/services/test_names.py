@@ -103,4 +103,4 @@ def _new_server(cluster: Cluster, host: Host, count: int) -> None:
 
 def _servers(cluster: Cluster, host: Host) -> int:
     """Return how many name servers of a host have begun to answer."""
-    return cluster.log(host, "node").count("names are answered")
+    return cluster.log(host, "node").count("DNS server ready")

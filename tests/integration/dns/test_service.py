@@ -299,7 +299,7 @@ async def test_explanations(conf: Path) -> None:
         nothing = await service.explain(DnsQuery("no.shop.dray.internal", "SRV"))
         assert (nothing.code, nothing.records) == ("NXDOMAIN", ())
         upstream = await service.explain(DnsQuery("www.example.com"))
-        assert (upstream.code, upstream.source) == ("SERVFAIL", "upstream: no server answered")
+        assert (upstream.code, upstream.source) == ("SERVFAIL", "upstream: no server responded")
         for query in (
             DnsQuery("web", "NO-SUCH-TYPE"),
             DnsQuery("x" * 70),

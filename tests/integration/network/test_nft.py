@@ -262,7 +262,9 @@ def test_the_end_of_its_process_in_the_middle_is_an_error(
     telling = told(inside, lambda: kernel.carry_out(BIG), kernel)
     os.kill(pid, number)
     os.kill(pid, signal.SIGCONT)
-    with pytest.raises(CommandFailed, match=rf"its process ended by {number.name}") as refused:
+    with pytest.raises(
+        CommandFailed, match=rf"helper process terminated by {number.name}"
+    ) as refused:
         telling.result()
     assert refused.value.retryable
     inside.submit(kernel.carry_out, BIG).result()
@@ -293,7 +295,7 @@ def test_a_process_that_does_not_answer_is_ended(
     inside.submit(kernel.carry_out, TABLE).result()
     pid = stopped(kernel)
     monkeypatch.setattr(nft, "TOOL_TIMEOUT_S", 0.05)
-    with pytest.raises(DeadlineExceeded, match=r"nft did not end within 0\.05 s"):
+    with pytest.raises(DeadlineExceeded, match=r"nft timed out after 0\.05 s"):
         inside.submit(kernel.carry_out, BIG).result()
     assert is_gone(pid)
     monkeypatch.undo()

@@ -30,7 +30,7 @@ def taken() -> Iterator[Claim]:
 
 def test_a_taken_port_is_refused(claims: Claims, taken: Claim) -> None:
     """The message names the port; on another address it may be free."""
-    said = f"port {HOST}:{taken.number}/tcp is used by another program on the machine"
+    said = f"port {HOST}:{taken.number}/tcp is used by another program on the host"
     assert claims.take(taken, "shop/web") == said
     assert claims.take(Claim("tcp", "127.0.0.2", taken.number), "shop/web") == ""
 

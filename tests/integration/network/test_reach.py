@@ -321,7 +321,7 @@ def test_leftovers_of_a_crash_are_put_right(cluster: Cluster) -> None:
     for problem in (
         "problem  the tunnel dray-vx has wrong options",
         "repair   ip link delete dray-vx",
-        "problem  the machine's firewall does not accept containers' packets (-i dray-vx)",
+        "problem  the host's firewall does not accept containers' packets (-i dray-vx)",
         "problem  the filter and balancing rules are missing",
     ):
         assert problem in said
@@ -340,10 +340,10 @@ def test_a_tunnel_that_somebody_has_closed_is_noticed(cluster: Cluster) -> None:
     other.host.exec(["iptables", "-I", *rule])
     try:
         (said,) = node.ask("unreachable_peers")
-        assert said.startswith(f"{other.config.address} does not answer through the tunnel")
+        assert said.startswith(f"{other.config.address} does not respond through the tunnel")
         assert said.endswith("open UDP port 4790 between all nodes")
         assert len(other.ask("unreachable_peers")) == 2
-        silent = f"problem  {other.config.address} does not answer through the tunnel"
+        silent = f"problem  {other.config.address} does not respond through the tunnel"
         assert silent in node.ask("doctor", node.config)
         assert len(third.ask("unreachable_peers")) == 1
     finally:

@@ -123,7 +123,7 @@ def test_a_store_grows_to_three_and_outlives_one(three: list[StoreMachine]) -> N
 
     third.kill()
     wait_for(lambda: write(first, "/without"), "two of three take writes")
-    with pytest.raises(FailedPrecondition, match=r"without n2, etcd would lose its majority"):
+    with pytest.raises(FailedPrecondition, match=r"without n2, etcd would lose its quorum"):
         remove_member(first.url, first.tls, "n2")
     assert remove_member(first.url, first.tls, "n3")
     assert not remove_member(first.url, first.tls, "n3")

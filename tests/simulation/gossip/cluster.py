@@ -33,7 +33,7 @@ from dray.node.gossip.core.interface import (
     TimerKey,
     ViewChanged,
 )
-from dray.node.gossip.core.members.echo_monitor import ECHO_INTERVAL_S, EchoMonitor
+from dray.node.gossip.core.members.echo_monitor import ECHO_INTERVAL_S, EchoMonitor, EchoPort
 from dray.node.gossip.core.swim import SwimCore
 from tests.simulation.gossip.world import Action, Arm, Connect, Note, Outcome, Reply, Send, World
 
@@ -123,7 +123,7 @@ class GossipMachine:
         return actions
 
 
-class WorldEchoes:
+class WorldEchoes(EchoPort):
     """The echo requests of one machine of a world."""
 
     def __init__(self, world: World, own: str) -> None:

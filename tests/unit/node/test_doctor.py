@@ -98,7 +98,7 @@ def test_a_peer_that_is_silent() -> None:
     """Its address and the port to open are named."""
     _, lines = said(replace(WELL, silent=(CONFIG.peers[1],)))
     assert lines == [
-        "problem  192.0.2.2 does not answer through the tunnel",
+        "problem  192.0.2.2 does not respond through the tunnel",
         "repair   open UDP port 4790 between all nodes; if that node is down, ignore this: "
         "ufw allow 4790/udp; "
         "firewall-cmd --permanent --add-port=4790/udp && firewall-cmd --reload",
@@ -121,12 +121,12 @@ TRIED: dict[str, tuple[Connectivity, str, str]] = {
     ),
     "deaf": (
         Connectivity(without_containers=(CONFIG.peers[1],)),
-        "the node 192.0.2.2 answers, but its containers do not",
+        "the node 192.0.2.2 responds, but its containers do not",
         "run there: dray node doctor",
     ),
     "no-names": (
         Connectivity(names="refused"),
-        "containers get no answers from the name server at 10.192.2.1",
+        "containers get no response from the DNS server at 10.192.2.1",
         "start the daemon: systemctl start dray-node",
     ),
     "names-dropped": (

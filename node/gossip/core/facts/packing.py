@@ -177,11 +177,11 @@ def unpack_service(service: ServiceKey, value: bytes) -> ServiceFacts | Malforme
 def _read_service_facts(service: ServiceKey, reader: Reader) -> ServiceFacts:
     format_version = reader.fixed(1)
     if format_version != _FORMAT_VERSION:
-        raise WireError(f"there is no form {format_version} of a service's facts")
+        raise WireError(f"unknown format {format_version} of a service fact")
     revision = ServiceRevision(reader.uvarint(_U63_MAX))
     flags = reader.fixed(1)
     if flags & ~(_AFFINITY_FLAG | _STATIC_ADDRESSES_FLAG | _TRAFFIC_SHARES_FLAG):
-        raise WireError(f"there are no marks {flags:#x}")
+        raise WireError(f"unknown flags {flags:#x}")
     vip = reader.address()
     static = _read_static_addresses(reader) if flags & _STATIC_ADDRESSES_FLAG else ()
     published = tuple(_read_published_port(reader) for _ in range(reader.uvarint(PUBLISHED_MAX)))
@@ -340,7 +340,7 @@ def _unpack_endpoints(
         start = reader.at
         slot, task_id, flags = _ENDPOINT_STRUCT.unpack(reader.raw(_ENDPOINT_STRUCT.size))
         if flags & ~_ENDPOINT_FLAGS or flags & _HEALTH_MASK not in _HEALTH_BY_VALUE:
-            raise WireError(f"there are no marks {flags:#x}")
+            raise WireError(f"unknown flags {flags:#x}")
         address = address_text(reader.raw(4)) if flags & _HAS_IPV4_FLAG else ""
         address6 = address_text(reader.raw(16)) if flags & _HAS_IPV6_FLAG else ""
         packed = reader.since(start)

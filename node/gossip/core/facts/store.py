@@ -172,8 +172,8 @@ class View:
     """An immutable snapshot of the store; implements `FactView`.
 
     `_history` has the latest changes, oldest first, and is complete from the sequence
-    `_history_start_sequence` on. `_endpoints_cache` caches endpoints, because the DNS server and the load balancer ask
-    for the same ones.
+    `_history_start_sequence` on. Endpoints are cached, because the DNS server and the load
+    balancer ask for the same ones.
     """
 
     _sequence: int

@@ -193,7 +193,7 @@ def _try_decode(data: bytes) -> Datagram | Malformed:
 
 def _read_datagram(reader: Reader) -> Datagram:
     if reader.fixed(1) != FORMAT_BYTE:
-        raise WireError("another form, or no gossip at all")
+        raise WireError("unknown format, or not a gossip message")
     tag = reader.raw(8)
     start = reader.raw(24)
     kind = reader.fixed(1)
@@ -352,7 +352,7 @@ def _read_piggybacked_item(reader: Reader) -> Rumour | FactPiece:
         return _decode_rumour(reader.raw(reader.fixed(1)))
     if item_tag == _FRAGMENT_TAG:
         return _read_fact_fragment(reader)
-    raise WireError(f"there is no item of mark {item_tag}")
+    raise WireError(f"unknown item tag {item_tag}")
 
 
 @functools.lru_cache(CACHE_ITEMS_MAX)
@@ -445,5 +445,5 @@ def _read_address(reader: Reader) -> Address:
 def _read_boot_number(reader: Reader) -> int:
     life = reader.fixed(8)
     if not 0 < life <= LIFE_MAX:
-        raise WireError(f"{life} is no life")
+        raise WireError(f"invalid boot number {life}")
     return life

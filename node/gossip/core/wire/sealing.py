@@ -9,7 +9,7 @@ life) stays in clear and is authenticated; the rest is encrypted:
 - Key: HKDF-SHA256 over the keyring's material, salt = cluster id, info = "dray gossip v1", sender
   and life. So no two (node, life) share one, and a life is never used twice.
 - Nonce: salt and counter. The counter never repeats within a life; the random salt keeps the nonce
-  from repeating when a machine is cloned together with its life.
+  from repeating when a host is cloned together with its life.
 - Associated data: cluster id, header, both key ids. Datagrams of another cluster do not open, even
   with the same material.
 - Replay: a receiver drops a counter that it has seen, and one more than 1,024 behind the highest.
@@ -157,24 +157,24 @@ class Sealer:
         """Return the message that was sealed, or why it is to be dropped. Never raises."""
         body_at = HEADER_BYTES + _CIPHERTEXT_PREFIX.size
         if len(sealed) < body_at + _AUTH_TAG_BYTES or sealed[0] != _ENCRYPTED_FORMAT_BYTE:
-            return Malformed("not sealed")
+            return Malformed("not encrypted")
         header, prefix = sealed[:HEADER_BYTES], sealed[HEADER_BYTES:body_at]
         if header[1:9] != self._cluster_tag:
             return Malformed("of another cluster")
         key_id, primary, counter, salt = _CIPHERTEXT_PREFIX.unpack(prefix)
         if key_id not in self._keys:
-            return Malformed(f"sealed with key {key_id}, which is not in the keyring")
+            return Malformed(f"encrypted with key {key_id}, which is not in the keyring")
         cached = self._get_cached_cipher(key_id, header)
         cipher = cached or self._derive_cipher(key_id, header)
         nonce = salt + counter.to_bytes(8, "big")
         try:
             plain = cipher.decrypt(nonce, sealed[body_at:], self._associated_data(header, prefix))
         except InvalidTag:
-            return Malformed("its seal is broken")
+            return Malformed("authentication failed")
         if cached is None:  # cache only after authentication, so forged senders use no memory
             self._cache_cipher(key_id, header, cipher)
         if not self._passes_replay_check(header, counter):
-            return Malformed("it was received before")
+            return Malformed("replayed message")
         return Decrypted(bytes((FORMAT_BYTE,)) + header[1:] + plain, primary)
 
     def _associated_data(self, header: bytes, prefix: bytes) -> bytes:

@@ -109,7 +109,7 @@ def service_table(
     usable = [view.endpoint.address for view in repeat_by_weight(used) if view.endpoint.address]
     shares = {view.endpoint.address: view.endpoint.share for view in used}
     if all(share is None for share in shares.values()):
-        usable = list(dict.fromkeys(usable))  # on the stack of one machine they have one address
+        usable = list(dict.fromkeys(usable))  # on the stack of one host they have one address
     arrangement = arrange_backends(places, usable[:BACKENDS_MAX])
     targets = _assign_affinity_buckets(arrangement, shares) if facts.affinity else arrangement
     entries: dict[Entry, str] = {}
@@ -165,7 +165,7 @@ def membership_entries(
     """Return the entries that record a service's addresses as members of its networks.
 
     An address that the file gives the service has them even without endpoints and members of its
-    network, so that its packets never go to the machine's router.
+    network, so that its packets never go to the host's router.
 
     Args:
         facts: The service as a whole; None: no node runs it.
@@ -200,7 +200,7 @@ def flow_addresses(views: Iterable[EndpointView], layout: Layout) -> frozenset[s
 
     They are kept when only the daemon of a node is down. Those to a silent node are kept until
     another endpoint is ready: before that a client gains nothing by reconnecting, and the link may
-    return. Containers in the network mode "host" are left out, as the machine's other connections
+    return. Containers in the network mode "host" are left out, as the host's other connections
     have the same address.
     """
     views = tuple(views)

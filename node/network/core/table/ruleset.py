@@ -184,7 +184,7 @@ def _filter_chains(layout: Layout) -> list[str]:
         # A service without endpoints, or an address that no node has: `plan` routes both here.
         f"ip daddr != {layout.subnet} goto deny",
         # Published ports are open to everybody, also to containers of other networks.
-        f"ct status dnat {_published_port_match(layout)} accept",
+        f"ct status dnat {_published_match(layout)} accept",
         f'iifname "{TUNNEL}" ip saddr @gateways accept',  # a peer, also for its published ports
         f"ip saddr {layout.range_cidr} ip daddr vmap @locals",
         "drop",
@@ -301,14 +301,14 @@ def _nat_chains(layout: Layout) -> list[str]:
         f"ip saddr . ip daddr @selves ct status dnat snat to {layout.gateway}",
         # Replies must come back through this node, which has the translation.
         f'oifname "{TUNNEL}" ip saddr != {layout.range_cidr} snat to {layout.gateway}',
-        f'oifname "{TUNNEL}" ct status dnat {_published_port_match(layout)} snat to {layout.gateway}',
+        f'oifname "{TUNNEL}" ct status dnat {_published_match(layout)} snat to {layout.gateway}',
         f"oifname {devices} ip saddr 127.0.0.0/8 snat to {layout.gateway}",
         f"ip saddr {layout.subnet} oifname != {devices} ip daddr != {layout.range_cidr} masquerade",
         "}",
     ]
 
 
-def _published_port_match(layout: Layout) -> str:
+def _published_match(layout: Layout) -> str:
     """Return the match of packets to published ports, in contrast to services' addresses."""
     original = "ct original ip daddr"
     return f"{original} != {layout.vip_range_cidr} {original} != @{STATICS_SET}"
@@ -324,14 +324,14 @@ def conntrack_timeout_commands(layout: Layout, timeouts_s: Mapping[str, int]) ->
 
     Args:
         layout: The addresses.
-        timeouts_s: The machine's own timeouts, seconds by state, as nft names it.
+        timeouts_s: The host's own timeouts, seconds by state, as nft names it.
     """
     policy = ", ".join(
         f"{state} : {seconds}"
         for state, seconds in {**timeouts_s, "time_wait": 1, "close": 1}.items()
     )
     to_cluster = f"ip daddr {{ {layout.range_cidr}, {layout.vip_range_cidr} }}"
-    published = f"ct status dnat {_published_port_match(layout)}"
+    published = f"ct status dnat {_published_match(layout)}"
     matches = (
         ("pre", to_cluster),
         ("pre", f"ip daddr @{STATICS_SET}"),

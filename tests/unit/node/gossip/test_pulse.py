@@ -14,6 +14,7 @@ from dray.node.gossip.core.members.echo_monitor import (
     ECHO_INTERVAL_S,
     FILTERED_RETRY_ECHOES,
     EchoMonitor,
+    EchoPort,
 )
 from dray.node.gossip.core.wire.messages import Gossip
 from tests.contract.facts.builders import node_id
@@ -23,7 +24,7 @@ NEXT = Member(node_id("a"), "a", "10.0.0.2", 7946, 1, 0, MemberState.ALIVE)
 STEADY = "+" * 10
 
 
-class Link:
+class Link(EchoPort):
     """Answers a request while it is up."""
 
     def __init__(self) -> None:

@@ -71,21 +71,21 @@ def test_strangers_are_kept_out() -> None:
     """Another key under the same id, an id that is not there, no seal, another cluster."""
     receiver = Sealer(CLUSTER, [OLD])
     wrong = Sealer(CLUSTER, [GossipKey(1, bytes(32), primary=True)])
-    assert opened(receiver, wrong.seal(plain(), SALT)) == "its seal is broken"
+    assert opened(receiver, wrong.seal(plain(), SALT)) == "authentication failed"
     unknown = Sealer(CLUSTER, [NEW]).seal(plain(), SALT)
-    assert opened(receiver, unknown) == "sealed with key 2, which is not in the keyring"
-    assert opened(receiver, plain()) == "not sealed"
+    assert opened(receiver, unknown) == "encrypted with key 2, which is not in the keyring"
+    assert opened(receiver, plain()) == "not encrypted"
     foreign = Sealer(OTHER, [OLD])
     assert opened(receiver, foreign.seal(plain(cluster=OTHER), SALT)) == "of another cluster"
     lying = foreign.seal(plain(), SALT)
-    assert opened(receiver, lying) == "its seal is broken", "the cluster's id is authenticated"
+    assert opened(receiver, lying) == "authentication failed", "the cluster's id is authenticated"
 
 
 def test_another_sender_cannot_be_claimed() -> None:
     """The header is authenticated: a message of one node does not pass for another's."""
     sealed = Sealer(CLUSTER, [OLD]).seal(plain(), SALT)
     claimed = sealed[:1] + plain(name="b")[1:HEADER_BYTES] + sealed[HEADER_BYTES:]
-    assert opened(Sealer(CLUSTER, [OLD]), claimed) == "its seal is broken"
+    assert opened(Sealer(CLUSTER, [OLD]), claimed) == "authentication failed"
 
 
 def test_repetitions_are_dropped() -> None:
@@ -96,9 +96,9 @@ def test_repetitions_are_dropped() -> None:
     for number in order:
         assert opened(receiver, sent[number]) == plain(number)
     for number in order:
-        assert opened(receiver, sent[number]) == "it was received before"
+        assert opened(receiver, sent[number]) == "replayed message"
     assert opened(receiver, sent[REPLAY_WINDOW + 9]) == plain(REPLAY_WINDOW + 9)
-    assert opened(receiver, sent[9]) == "it was received before", "beyond the window"
+    assert opened(receiver, sent[9]) == "replayed message", "beyond the window"
     assert opened(receiver, sent[10]) == plain(10), "just within it"
 
 
@@ -108,7 +108,7 @@ def test_an_older_life_is_a_repetition() -> None:
     first, second = Sealer(CLUSTER, [OLD]), Sealer(CLUSTER, [OLD])
     late = first.seal(plain(life=7), SALT)
     assert opened(receiver, second.seal(plain(life=8), SALT)) == plain(life=8)
-    assert opened(receiver, late) == "it was received before"
+    assert opened(receiver, late) == "replayed message"
 
 
 def test_keys_rotate_without_a_pause() -> None:
@@ -122,7 +122,7 @@ def test_keys_rotate_without_a_pause() -> None:
             assert opened(changing, other.seal(plain(name="y"), SALT)) == plain(name="y")
     stale = Sealer(CLUSTER, [OLD])
     assert opened(a, stale.seal(plain(name="z"), SALT)) == (
-        "sealed with key 1, which is not in the keyring"
+        "encrypted with key 1, which is not in the keyring"
     )
 
 

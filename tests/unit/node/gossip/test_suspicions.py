@@ -317,7 +317,7 @@ def test_an_answer_on_a_stream_is_life() -> None:
         assert bench.state("a") is MemberState.ALIVE
     ((kind, text),) = bench.core.faults(bench.now_s)
     assert kind is FaultKind.UDP_BLOCKED
-    assert "a answers gossip over TCP but not over UDP" in text
+    assert "a responds to gossip over TCP but not UDP" in text
 
 
 def test_a_stream_answer_of_somebody_else_is_none() -> None:

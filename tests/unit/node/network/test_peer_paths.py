@@ -49,4 +49,4 @@ async def test_a_peer_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> N
     """Once may be chance; it is reported after the second test."""
     assert (await tested(monkeypatch, 0)).unreachable == ()
     (said,) = (await tested(monkeypatch, 0, 0)).unreachable
-    assert said.startswith("192.0.2.2 does not answer through the tunnel")
+    assert said.startswith("192.0.2.2 does not respond through the tunnel")

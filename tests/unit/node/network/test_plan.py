@@ -325,7 +325,7 @@ def test_the_packet_size_follows_the_machines_interface() -> None:
     ("config", "observed", "said"),
     [
         (replace(CONFIG, address="2001:db8::1"), RIGHT, "is IPv6"),
-        (replace(CONFIG, address="192.0.2.77"), RIGHT, "no interface of this machine has"),
+        (replace(CONFIG, address="192.0.2.77"), RIGHT, "no interface of this host has"),
         (
             CONFIG,
             replace(RIGHT, routes=(*ROUTES, Route("10.200.0.0/16", "tun0"))),
