@@ -64,7 +64,7 @@ class ClientCore:
         self.ids = RandomIds(secrets.randbits)
         self.cluster_id: ClusterId | None = None
         self.scheduler_addresses: tuple[str, ...] = ()  # as of the last response
-        self._for_task = id_bytes(for_task) if for_task else b""
+        self._on_behalf_of_task_id = id_bytes(for_task) if for_task else b""
 
     async def __aenter__(self) -> Self:
         return self
@@ -85,7 +85,7 @@ class ClientCore:
         """Return the header of a request, with the cluster id once it is known."""
         known = id_bytes(self.cluster_id) if self.cluster_id else b""
         return types_pb2.RequestHeader(
-            cluster_id=known, version=__version__, for_task=self._for_task
+            cluster_id=known, version=__version__, for_task=self._on_behalf_of_task_id
         )
 
     def note(self, header: views.ResponseHeader | None) -> None:

@@ -28,7 +28,7 @@ __all__ = ["DEFAULT_LIMITS", "Channels", "ClientLimits", "to_dray_error"]
 
 A = TypeVar("A", bound=Message)
 
-_SERVICE: Final = "/dray.api.v1.ClusterService/"
+_RPC_PATH_PREFIX: Final = "/dray.api.v1.ClusterService/"
 _RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=1.0)
 
 
@@ -83,14 +83,14 @@ class Channels:
         self._rng = rng
         self._limits = limits
         self._channels = [client_channel(host, tls, insecure=insecure) for host in hosts]
-        self._current = 0
-        self._has_answered = False
+        self._current_index = 0
+        self._has_any_responded = False
         self._is_closed = False
 
     @property
     def host(self) -> HostPort:
         """The scheduler that is currently in use."""
-        return self._hosts[self._current]
+        return self._hosts[self._current_index]
 
     async def unary(
         self, method: str, request: Message, reply_type: type[A], *, is_write: bool
@@ -106,27 +106,27 @@ class Channels:
         Raises:
             DrayError: It was refused, or timed out.
         """
-        said: DrayError | None = None
+        last_error: DrayError | None = None
         attempt_s, duration_s = self._limits.attempt_s, self._limits.call_s
         started_s = self._clock.monotonic_s()
         tried: set[int] = set()
 
         async def attempt(left_s: float) -> A:
-            nonlocal said
-            tried.add(self._current)
+            nonlocal last_error
+            tried.add(self._current_index)
             timeout_s = min(left_s, attempt_s)
             try:
-                return await self._attempt(method, request, reply_type, timeout_s)
+                return await self._call_once(method, request, reply_type, timeout_s)
             except DrayError as error:
                 if isinstance(error, DeadlineExceeded):
-                    if said is not None and timeout_s < attempt_s:
-                        raise said from error  # no time was left for a full attempt
+                    if last_error is not None and timeout_s < attempt_s:
+                        raise last_error from error  # too little time for a full attempt
                 else:
-                    said = error
-                if self._is_unreachable(started_s, tried):
+                    last_error = error
+                if self._are_all_unreachable(started_s, tried):
                     error.retryable = False
-                is_lost = is_write and error.code is ErrorCode.DATA_LOSS
-                raise (_as_retryable(error) if is_lost else error) from error.__cause__
+                is_outcome_unknown = is_write and error.code is ErrorCode.DATA_LOSS
+                raise (_as_retryable(error) if is_outcome_unknown else error) from error.__cause__
 
         try:
             return await retry(
@@ -137,21 +137,21 @@ class Channels:
                 backoff=_RETRY_BACKOFF,
             )
         except (Unavailable, DeadlineExceeded) as error:
-            raise self._final_error(error) from error
+            raise self._error_after_retries(error) from error
 
-    def _is_unreachable(self, started_s: float, tried: Set[int]) -> bool:
+    def _are_all_unreachable(self, started_s: float, tried: Set[int]) -> bool:
         """Return whether every scheduler was tried and none has ever responded."""
         is_late = self._clock.monotonic_s() - started_s >= self._limits.unreachable_s
-        return is_late and not self._has_answered and len(tried) == len(self._channels)
+        return is_late and not self._has_any_responded and len(tried) == len(self._channels)
 
-    async def _attempt(
+    async def _call_once(
         self, method: str, request: Message, reply_type: type[A], timeout_s: float
     ) -> A:
         if self._is_closed:
             raise Unavailable("the client is closed", retryable=False)
-        index = self._current
+        index = self._current_index
         call: Any = self._channels[index].unary_unary(
-            _SERVICE + method,
+            _RPC_PATH_PREFIX + method,
             request_serializer=_serialize,
             response_deserializer=reply_type.FromString,
         )
@@ -159,7 +159,7 @@ class Channels:
             reply = await self._await_reply(call(request, timeout=timeout_s), index)
         except grpc.aio.AioRpcError as failure:
             raise self._handle_failure(failure, index) from failure
-        self._has_answered = True
+        self._has_any_responded = True
         assert isinstance(reply, reply_type)
         return reply
 
@@ -169,26 +169,28 @@ class Channels:
         Raises:
             DeadlineExceeded: Not connected after `unreachable_s`.
         """
-        if self._has_answered:
+        if self._has_any_responded:
             return await call
         is_silent = False
 
-        def look() -> None:
+        def cancel_unless_connected() -> None:
             nonlocal is_silent
             if self._channels[index].get_state() is grpc.ChannelConnectivity.READY:
-                self._has_answered = True  # connected, only slow
+                self._has_any_responded = True  # connected, only slow
             else:
                 is_silent = True
                 call.cancel()
 
-        timer = asyncio.get_running_loop().call_later(self._limits.unreachable_s, look)
+        timer = asyncio.get_running_loop().call_later(
+            self._limits.unreachable_s, cancel_unless_connected
+        )
         try:
             return await call
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if not is_silent or (task is not None and task.cancelling()):
                 raise
-            if index == self._current:
+            if index == self._current_index:
                 self.give_up()
             raise _timeout_error(self._hosts[index]) from None
         finally:
@@ -199,8 +201,8 @@ class Channels:
         error = to_dray_error(failure, self._hosts[index])
         is_silent = error.code in (ErrorCode.UNAVAILABLE, ErrorCode.DEADLINE_EXCEEDED)
         if _error_detail(failure) is not None or not is_silent:
-            self._has_answered = True
-        if error.retryable and index == self._current:
+            self._has_any_responded = True
+        if error.retryable and index == self._current_index:
             self.give_up()
         return error
 
@@ -212,16 +214,16 @@ class Channels:
         Raises:
             DrayError: It was refused or ended.
         """
-        index = self._current
+        index = self._current_index
         open_call: Any = self._channels[index].unary_stream(
-            _SERVICE + method,
+            _RPC_PATH_PREFIX + method,
             request_serializer=_serialize,
             response_deserializer=reply_type.FromString,
         )
         call = open_call(request, timeout=timeout_s)
         try:
             async for reply in call:
-                self._has_answered = True
+                self._has_any_responded = True
                 yield reply
         except grpc.aio.AioRpcError as failure:
             raise self._handle_failure(failure, index) from failure
@@ -247,7 +249,7 @@ class Channels:
         async def attempt(left_s: float) -> list[A]:
             if self._is_closed:
                 raise Unavailable("the client is closed", retryable=False)
-            index = self._current
+            index = self._current_index
             call = self.open(method, reply_type, is_reply_stream=True)
             try:
                 async with asyncio.timeout(left_s):
@@ -257,8 +259,8 @@ class Channels:
                 raise _timeout_error(self._hosts[index]) from None
             except grpc.aio.AioRpcError as failure:
                 error = self._handle_failure(failure, index)
-                is_lost = error.code is ErrorCode.DATA_LOSS
-                raise (_as_retryable(error) if is_lost else error) from failure
+                is_outcome_unknown = error.code is ErrorCode.DATA_LOSS
+                raise (_as_retryable(error) if is_outcome_unknown else error) from failure
             finally:
                 call.cancel()
 
@@ -271,16 +273,16 @@ class Channels:
                 backoff=_RETRY_BACKOFF,
             )
         except (Unavailable, DeadlineExceeded) as error:
-            raise self._final_error(error) from error
+            raise self._error_after_retries(error) from error
 
     def open(self, method: str, reply_type: type[A], *, is_reply_stream: bool) -> Any:
         """Open a client-streaming call to the current scheduler."""
-        channel = self._channels[self._current]
-        make: Callable[..., Any] = (
+        channel = self._channels[self._current_index]
+        open_call: Callable[..., Any] = (
             channel.stream_stream if is_reply_stream else channel.stream_unary
         )
-        call = make(
-            _SERVICE + method,
+        call = open_call(
+            _RPC_PATH_PREFIX + method,
             request_serializer=_serialize,
             response_deserializer=reply_type.FromString,
         )
@@ -288,7 +290,7 @@ class Channels:
 
     def give_up(self) -> None:
         """Fail over to the next scheduler."""
-        self._current = (self._current + 1) % len(self._channels)
+        self._current_index = (self._current_index + 1) % len(self._channels)
 
     async def close(self) -> None:
         """Close all connections and cancel all calls. Idempotent."""
@@ -296,12 +298,12 @@ class Channels:
         for channel in self._channels:
             await channel.close()
 
-    def _final_error(self, error: DrayError) -> DrayError:
-        if self._has_answered:
+    def _error_after_retries(self, error: DrayError) -> DrayError:
+        if self._has_any_responded:
             return error
-        shown = ", ".join(map(str, self._hosts))
+        addresses = ", ".join(map(str, self._hosts))
         return Unavailable(
-            f"no scheduler answers at {shown}",
+            f"no scheduler answers at {addresses}",
             retryable=False,
             hint="check --host or DRAY_HOST, and that a scheduler runs there",
             context=dict(error.context),
@@ -310,18 +312,18 @@ class Channels:
 
 async def _send_and_collect(call: Any, requests: Sequence[Message]) -> list[Any]:
     """Send requests until the server responds with its headers; return its replies."""
-    enough = asyncio.create_task(call.initial_metadata())
+    early_response = asyncio.create_task(call.initial_metadata())
     try:
         with contextlib.suppress(grpc.aio.UsageError, asyncio.InvalidStateError):
             for request in requests:
-                if enough.done():
+                if early_response.done():
                     break
                 await call.write(request)
             await call.done_writing()
         return [reply async for reply in call]
     finally:
-        enough.cancel()
-        await asyncio.wait({enough})
+        early_response.cancel()
+        await asyncio.wait({early_response})
 
 
 def to_dray_error(failure: grpc.aio.AioRpcError, host: HostPort) -> DrayError:
@@ -343,8 +345,8 @@ def to_dray_error(failure: grpc.aio.AioRpcError, host: HostPort) -> DrayError:
             code=ErrorCode.UNIMPLEMENTED,
             hint="it runs an older version of dray: upgrade it",
         )
-    is_plain = type(error) in (DrayError, InternalError) and not error.message
-    return DrayError(f"{host}: {error.code.name}", code=error.code) if is_plain else error
+    has_no_message = type(error) in (DrayError, InternalError) and not error.message
+    return DrayError(f"{host}: {error.code.name}", code=error.code) if has_no_message else error
 
 
 def _timeout_error(host: HostPort) -> DeadlineExceeded:

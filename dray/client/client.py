@@ -33,7 +33,7 @@ __all__ = ["LIST_ITEMS_MAX", "Client", "Write"]
 
 LIST_ITEMS_MAX: Final = 1_000_000  # items of one list in memory; more: ask by project or node
 _LIST_ATTEMPTS_MAX: Final = 5  # attempts at a list whose revision gets compacted
-_SEND_DELAY_S: Final = 0.001  # lets a request go out before decoding blocks the event loop
+_PREFETCH_SEND_DELAY_S: Final = 0.001  # lets a request go out before decoding blocks the event loop
 _V = TypeVar("_V")
 
 
@@ -657,7 +657,7 @@ class Client(StreamCalls, LargeCalls):
         message = await self._message(request)
         while True:
             request.page.page_token = message.next_page_token
-            async with self._prefetch(request if message.next_page_token else None) as following:
+            async with self._prefetch(request if message.next_page_token else None) as next_page:
                 reply: Any = from_proto(message, reply_class)
                 collected += getattr(reply, items)
                 if len(collected) > LIST_ITEMS_MAX:
@@ -666,10 +666,10 @@ class Client(StreamCalls, LargeCalls):
                         code=ErrorCode.RESOURCE_EXHAUSTED,
                         hint="ask for one project or node",
                     )
-                if following is None:
+                if next_page is None:
                     merged: _V = dataclasses.replace(reply, **{items: tuple(collected)})
                     return merged
-                message = await following
+                message = await next_page
 
     @contextlib.asynccontextmanager
     async def _prefetch(self, request: Any | None) -> AsyncIterator[asyncio.Task[Any] | None]:
@@ -679,7 +679,7 @@ class Client(StreamCalls, LargeCalls):
             return
         call = asyncio.create_task(self._message(request), name="next page")
         try:
-            await asyncio.sleep(_SEND_DELAY_S)
+            await asyncio.sleep(_PREFETCH_SEND_DELAY_S)
             yield call
         finally:
             call.cancel()

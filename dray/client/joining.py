@@ -27,7 +27,7 @@ __all__ = ["JoinResult", "join_with_token", "wait_for_scheduler"]
 
 CLOCK_SKEW_MAX_S: Final = 300.0  # more skew makes logs misleading; certificates tolerate a day
 _RETRY_INTERVAL_S: Final = 1.0
-_LIMITS: Final = ClientLimits(call_s=20.0, attempt_s=10.0, unreachable_s=3.0)
+_JOIN_TIMEOUTS: Final = ClientLimits(call_s=20.0, attempt_s=10.0, unreachable_s=3.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +90,7 @@ async def join_with_token(
         )
     try:
         # Try even if the probe was rejected: a new token takes a moment to reach every scheduler.
-        async with Client([address], tls=tls, limits=_LIMITS) as client:
+        async with Client([address], tls=tls, limits=_JOIN_TIMEOUTS) as client:
             client.cluster_id = ClusterId(cluster_id) if cluster_id else None
             reply = await client.join(
                 certificate_request(key), node_id=node_id, node_name=node_name
@@ -102,13 +102,13 @@ async def join_with_token(
             f"{address} does not accept this token: it has expired, was used up or was revoked",
             hint="get a new one: `dray token` for a machine, `dray token --user NAME` for a person",
         ) from error
-    admitted = JoinResult(reply, key_pem(key), clock.unix_s() - reply.now_unix_s)
-    if node_id and admitted.clock_problem:
+    result = JoinResult(reply, key_pem(key), clock.unix_s() - reply.now_unix_s)
+    if node_id and result.clock_problem:
         raise FailedPrecondition(
-            admitted.clock_problem,
+            result.clock_problem,
             hint="set the clock (`timedatectl set-ntp true`), then run the command again",
         )
-    return admitted
+    return result
 
 
 async def wait_for_scheduler(address: HostPort, text: str, limit_s: float) -> None:
@@ -120,13 +120,13 @@ async def wait_for_scheduler(address: HostPort, text: str, limit_s: float) -> No
     token, clock = Token.parse(text), SystemClock()
     started_s = clock.monotonic_s()
     while True:
-        left_s = limit_s - (clock.monotonic_s() - started_s)
+        remaining_s = limit_s - (clock.monotonic_s() - started_s)
         try:
-            met = await asyncio.to_thread(probe_scheduler, address, token.tls(clock.unix_s()))
-            if met is ProbeResult.OURS or left_s <= 0:
+            probe = await asyncio.to_thread(probe_scheduler, address, token.tls(clock.unix_s()))
+            if probe is ProbeResult.OURS or remaining_s <= 0:
                 return  # on timeout, `join_with_token` reports the error
         except DrayError:
-            if left_s <= 0:
+            if remaining_s <= 0:
                 raise
         await clock.sleep(_RETRY_INTERVAL_S)
 

@@ -18,9 +18,11 @@ if TYPE_CHECKING:
 
 __all__ = ["LargeCalls", "apply_requests"]
 
-_RESERVED_BYTES: Final = 65_536  # reserved for the request's other fields
-_BYTES_PER_S: Final = 500_000  # assumed minimum throughput, which extends the timeout
-_LIST_FIELDS: Final = ("services", "networks", "volumes", "configs", "secrets")
+_REQUEST_OVERHEAD_BYTES: Final = 65_536  # reserved for the request's other fields
+_ASSUMED_THROUGHPUT_BYTES_PER_S: Final = (
+    500_000  # assumed minimum throughput, which extends the timeout
+)
+_PROJECT_LIST_FIELDS: Final = ("services", "networks", "volumes", "configs", "secrets")
 
 
 def apply_requests(project: ProjectSpec, registry_credentials: Mapping[str, bytes]) -> list[Any]:
@@ -42,9 +44,9 @@ def apply_requests(project: ProjectSpec, registry_credentials: Mapping[str, byte
     )
     first.project.CopyFrom(to_proto(bare, spec_pb2.ProjectSpec))
     parts: list[Any] = [first.project]
-    left_bytes = MESSAGE_BYTES_MAX - _RESERVED_BYTES - first.ByteSize()
+    left_bytes = MESSAGE_BYTES_MAX - _REQUEST_OVERHEAD_BYTES - first.ByteSize()
     total_bytes = 0
-    for name, item in _items(project):
+    for name, item in _encode_project_items(project):
         size_bytes = item.ByteSize() + 8
         total_bytes += size_bytes
         left_bytes -= size_bytes
@@ -60,9 +62,9 @@ def apply_requests(project: ProjectSpec, registry_credentials: Mapping[str, byte
     return [first, *parts[1:]]
 
 
-def _items(project: ProjectSpec) -> Iterator[tuple[str, Any]]:
+def _encode_project_items(project: ProjectSpec) -> Iterator[tuple[str, Any]]:
     """Yield everything that a project lists, as messages, with the name of its list."""
-    for name in reversed(_LIST_FIELDS):  # services last: there may be many
+    for name in reversed(_PROJECT_LIST_FIELDS):  # services last: there may be many
         for entry in getattr(project, name):
             message_type = getattr(spec_pb2, type(entry).__name__)
             message = to_proto(entry, message_type)
@@ -92,7 +94,7 @@ class LargeCalls(ClientCore):
             "ApplyLargeProject",
             messages,
             cluster_pb2.ApplyLargeProjectResponse,
-            size_bytes / _BYTES_PER_S,
+            size_bytes / _ASSUMED_THROUGHPUT_BYTES_PER_S,
         )
         merged = cluster_pb2.ApplyProjectResponse()
         for reply in replies:

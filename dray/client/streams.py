@@ -33,11 +33,11 @@ class ExecSession:
 
     def __init__(self, call: Any, core: ClientCore) -> None:
         self._call = call
-        self._core = core
+        self._client = core
         self._replies = _read_replies(call, core)
-        self._accepting = asyncio.Lock()
-        self._is_answered = False
-        self._refusal: DrayError | None = None
+        self._first_reply_lock = asyncio.Lock()
+        self._has_awaited_first_reply = False
+        self._start_error: DrayError | None = None
 
     async def send(self, message: views.ExecInput) -> None:
         """Send input, EOF, a terminal size or a signal; waits under backpressure.
@@ -46,8 +46,8 @@ class ExecSession:
             DrayError: The command has ended, or was refused.
         """
         sent = to_proto(message, stream_pb2.ExecInput)
-        await self._wait_accepted()
-        await _write_message(self._call, cluster_pb2.ExecRequest(input=sent), self._core)
+        await self._wait_until_accepted()
+        await _write_message(self._call, cluster_pb2.ExecRequest(input=sent), self._client)
 
     async def output(self) -> AsyncIterator[views.ExecOutput]:
         """Yield the command's output; the last item carries its exit code.
@@ -55,7 +55,7 @@ class ExecSession:
         Raises:
             DrayError: It could not be run, or the connection was lost and its outcome is unknown.
         """
-        await self._wait_accepted()
+        await self._wait_until_accepted()
         is_ended = False
         try:
             async for reply in self._replies:
@@ -69,7 +69,7 @@ class ExecSession:
         if not is_ended:
             raise PeerMisbehaved("the command's stream ended without an exit code")
 
-    async def _wait_accepted(self) -> None:
+    async def _wait_until_accepted(self) -> None:
         """Wait for the first response, which has only a header.
 
         gRPC replaces the status of a call with INTERNAL if a write crosses its end, so input that
@@ -78,15 +78,15 @@ class ExecSession:
         Raises:
             DrayError: The command was refused.
         """
-        async with self._accepting:
-            if not self._is_answered:
-                self._is_answered = True
+        async with self._first_reply_lock:
+            if not self._has_awaited_first_reply:
+                self._has_awaited_first_reply = True
                 try:
                     await anext(self._replies, None)
                 except DrayError as error:
-                    self._refusal = error
-        if self._refusal is not None:
-            raise self._refusal
+                    self._start_error = error
+        if self._start_error is not None:
+            raise self._start_error
 
 
 class StreamCalls(ClientCore):
@@ -211,7 +211,7 @@ class StreamCalls(ClientCore):
             await _write_message(call, cluster_pb2.ForwardPortRequest(open=opened), self)
             async for reply in _read_replies(call, self):
                 if sending is None:  # writing earlier could hide a refusal
-                    sending = asyncio.create_task(_send_data(call, data, self))
+                    sending = asyncio.create_task(_send_port_data(call, data, self))
                 if reply.is_end:
                     return
                 if reply.data:
@@ -411,7 +411,7 @@ class StreamCalls(ClientCore):
         await self.channels.unary("GetClusterInfo", request, reply, is_write=False)
 
 
-async def _send_data(call: Any, data: AsyncIterable[bytes], core: ClientCore) -> None:
+async def _send_port_data(call: Any, data: AsyncIterable[bytes], core: ClientCore) -> None:
     """Send the outgoing data and EOF; the receiving side reports failures."""
     message = cluster_pb2.ForwardPortRequest
     with contextlib.suppress(DrayError):

@@ -124,11 +124,11 @@ class SyncClient:
         """Make a client; it connects on first use. The arguments are those of `Client`."""
         self.thread = _LoopThread()
 
-        async def make() -> Client:
+        async def create_client() -> Client:
             return Client(hosts, tls=tls, insecure=insecure, limits=limits)
 
         try:
-            self.client = self.thread.wait(make())
+            self.client = self.thread.wait(create_client())
         except BaseException:
             self.thread.close()
             raise
@@ -242,7 +242,7 @@ class SyncClient:
         try:
             while True:
                 try:
-                    yield self.thread.wait(_next(source))
+                    yield self.thread.wait(_await_next_item(source))
                 except StopAsyncIteration:
                     return
         finally:
@@ -251,7 +251,7 @@ class SyncClient:
                 self.thread.wait(close())
 
 
-async def _next(source: AsyncIterator[_V]) -> _V:
+async def _await_next_item(source: AsyncIterator[_V]) -> _V:
     return await anext(source)
 
 

@@ -51,12 +51,12 @@ _Config: TypeAlias = dict[str, Any]
 HIDDEN: Final = "${HIDDEN:?print it with --show-values}"
 """Stands for a hidden value. As a required variable, it makes `dray up` refuse the file."""
 
-_CONDITIONS: Final = {
+_DEPENDS_ON_CONDITION_NAMES: Final = {
     DependencyCondition.STARTED: "service_started",
     DependencyCondition.HEALTHY: "service_healthy",
     DependencyCondition.COMPLETED: "service_completed_successfully",
 }
-_TEST_PREFIXES: Final = {
+_HEALTHCHECK_TEST_PREFIXES: Final = {
     HealthcheckKind.INHERIT: (),
     HealthcheckKind.DISABLED: ("NONE",),
     HealthcheckKind.EXEC: ("CMD",),
@@ -64,7 +64,7 @@ _TEST_PREFIXES: Final = {
 }
 _UNIT_SUFFIXES: Final = ("_s", "_us", "_bytes")
 # By model field: its Compose key, unless that is the name without a unit suffix.
-_COMPOSE_KEYS: Final = {
+_COMPOSE_KEYS_BY_FIELD: Final = {
     "attempts_max": "max_attempts",
     "body_bytes_max": "body_max",
     "cgroup_mode": "cgroup",
@@ -93,8 +93,8 @@ def export_project(project: ProjectSpec) -> _Config:
     sections = {
         "networks": {network.key: _export_network(network) for network in project.networks},
         "volumes": {volume.key: _export_fields(volume, "key") for volume in project.volumes},
-        "configs": _export_contents(project.configs),
-        "secrets": _export_contents(project.secrets),
+        "configs": _export_configs_or_secrets(project.configs),
+        "secrets": _export_configs_or_secrets(project.secrets),
     }
     extensions = _export_fields(project, "name", "services", *sections)
     sections["x-dray"] = extensions
@@ -130,7 +130,7 @@ def _export_fields(model: Any, *excluded: str) -> _Config:
 
 
 def _compose_key(field: str) -> str:
-    return _COMPOSE_KEYS.get(field) or (
+    return _COMPOSE_KEYS_BY_FIELD.get(field) or (
         field.rpartition("_")[0] if field.endswith(_UNIT_SUFFIXES) else field
     )
 
@@ -167,7 +167,7 @@ def _drop_empty(values: Mapping[str, Any]) -> _Config:
     return {key: value for key, value in values.items() if value not in (None, "", [], {})}
 
 
-def _hyphenate(values: _Config, *keys: str) -> _Config:
+def _hyphenate_enum_values(values: _Config, *keys: str) -> _Config:
     """Spell these enum values as `deploy` does: "start-first"."""
     return values | {key: values[key].replace("_", "-") for key in keys if key in values}
 
@@ -180,7 +180,7 @@ def _export_network(network: NetworkSpec) -> _Config:
     return _export_fields(network, "key", "ipam_driver", "ipam_pools") | _drop_empty({"ipam": ipam})
 
 
-def _export_contents(entries: Iterable[ConfigSpec | SecretSpec]) -> _Config:
+def _export_configs_or_secrets(entries: Iterable[ConfigSpec | SecretSpec]) -> _Config:
     return {entry.key: _export_fields(entry, "key", "content") for entry in entries}
 
 
@@ -249,7 +249,7 @@ def _export_mount(mount: Mount) -> _Config:
 
 
 def _export_healthcheck(check: Healthcheck) -> _Config:
-    test = [*_TEST_PREFIXES[check.kind], *check.command]
+    test = [*_HEALTHCHECK_TEST_PREFIXES[check.kind], *check.command]
     return _drop_empty({"test": test}) | _export_fields(check, "kind", "command")
 
 
@@ -294,7 +294,9 @@ def _export_port(port: PublishedPort) -> _Config:
 
 
 def _export_dependency(dependency: Dependency) -> _Config:
-    return _export_fields(dependency, "service") | {"condition": _CONDITIONS[dependency.condition]}
+    return _export_fields(dependency, "service") | {
+        "condition": _DEPENDS_ON_CONDITION_NAMES[dependency.condition]
+    }
 
 
 def _export_deploy(service: ServiceSpec) -> _Config:
@@ -318,15 +320,15 @@ def _export_deploy(service: ServiceSpec) -> _Config:
             }
         ),
         "resources": _export_resources(service.task),
-        "restart_policy": _hyphenate(condition | _export_fields(restart), "condition"),
-        "update_config": _export_update(service.update),
-        "rollback_config": _export_update(service.rollback),
+        "restart_policy": _hyphenate_enum_values(condition | _export_fields(restart), "condition"),
+        "update_config": _export_update_policy(service.update),
+        "rollback_config": _export_update_policy(service.rollback),
     }
-    return _hyphenate(_drop_empty(deploy), "mode")
+    return _hyphenate_enum_values(_drop_empty(deploy), "mode")
 
 
-def _export_update(policy: UpdatePolicy) -> _Config:
-    return _hyphenate(_export_fields(policy), "order")
+def _export_update_policy(policy: UpdatePolicy) -> _Config:
+    return _hyphenate_enum_values(_export_fields(policy), "order")
 
 
 def _export_resources(task: TaskTemplate) -> _Config:

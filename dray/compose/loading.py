@@ -11,7 +11,7 @@ from dray.compose.types import FileSystem, Loaded, LoadRequest, Position, Proble
 
 __all__ = ["load", "problems_of", "project_of", "refusals_of"]
 
-_NOWHERE: Final = Position("", 0, 0)
+_NO_POSITION: Final = Position("", 0, 0)
 
 
 def load(request: LoadRequest, files: FileSystem) -> Loaded | Rejected:
@@ -23,62 +23,62 @@ def load(request: LoadRequest, files: FileSystem) -> Loaded | Rejected:
         request: What to load, and how.
         files: Where files are read.
     """
-    reading = read_project(request, files)
-    canonical = reading.canonical
-    if canonical is None or (reading.problems and not request.interpolate):
-        return Rejected(reading.sorted_problems())
-    projected = project_of(reading, request)
-    if problems := problems_of(reading, projected):
+    read_result = read_project(request, files)
+    canonical = read_result.canonical
+    if canonical is None or (read_result.problems and not request.interpolate):
+        return Rejected(read_result.sorted_problems())
+    converted = project_of(read_result, request)
+    if problems := problems_of(read_result, converted):
         return Rejected(problems)
     return Loaded(
-        projected.project,
+        converted.project,
         canonical.config,
-        builds=projected.builds,
-        refusals=refusals_of(projected),
-        ignored=projected.ignored,
+        builds=converted.builds,
+        refusals=refusals_of(converted),
+        ignored=converted.ignored,
         warnings=canonical.warnings,
         used_files=canonical.used_files,
         local_sources=canonical.local_sources,
     )
 
 
-def project_of(reading: ReadResult, request: LoadRequest) -> Projected:
+def project_of(read_result: ReadResult, request: LoadRequest) -> Projected:
     """Convert the canonical config to a project, for both `load` and `dray config`."""
-    canonical, redact = reading.canonical, reading.redactor.redact
+    canonical, redact = read_result.canonical, read_result.redactor.redact
     assert canonical is not None
-    projected = to_project(
+    converted = to_project(
         canonical,
         allow_ignored=request.allow_ignored,
         awaited=canonical.awaited,
         is_stack=canonical.is_stack,
     )
     return replace(
-        projected,
-        refusals=redact(projected.refusals),
-        faults=redact(projected.faults),
-        ignored=redact(projected.ignored),
-        problems=redact(projected.problems),
+        converted,
+        refusals=redact(converted.refusals),
+        faults=redact(converted.faults),
+        ignored=redact(converted.ignored),
+        problems=redact(converted.problems),
     )
 
 
-def problems_of(reading: ReadResult, projected: Projected) -> tuple[Problem, ...]:
+def problems_of(read_result: ReadResult, converted: Projected) -> tuple[Problem, ...]:
     """Return all problems of files that are rejected; empty if they are accepted.
 
     Faults are reported along with them, unless they are only consequences. Unsupported keys do not
     count as problems.
     """
-    problems = reading.problems
-    if not problems and not projected.problems:
+    problems = read_result.problems
+    if not problems and not converted.problems:
         return ()
-    problems.add_after_pruning((*projected.problems, *projected.faults))
-    return reading.sorted_problems()
+    problems.add_after_pruning((*converted.problems, *converted.faults))
+    return read_result.sorted_problems()
 
 
-def refusals_of(projected: Projected) -> tuple[Problem, ...]:
+def refusals_of(converted: Projected) -> tuple[Problem, ...]:
     """Return the faults and unsupported settings, sorted by position."""
-    return tuple(sorted((*projected.faults, *projected.refusals), key=_sort_key))
+    return tuple(sorted((*converted.faults, *converted.refusals), key=_position_sort_key))
 
 
-def _sort_key(problem: Problem) -> tuple[bool, Position, str]:
-    place = problem.position
-    return (place is None, place or _NOWHERE, problem.path)
+def _position_sort_key(problem: Problem) -> tuple[bool, Position, str]:
+    position = problem.position
+    return (position is None, position or _NO_POSITION, problem.path)

@@ -31,7 +31,7 @@ FALLBACK_HOME: Final = "/nonexistent"
 FILES_MAX: Final = 10_000  # files of one project; with an env file a service it is soon thousands
 # Bytes of all files, each as often as it is named: more than a cluster takes of one project.
 READ_BYTES_MAX: Final = 536_870_912
-_FORMATS: Final = {"": parse_env, ".env": parse_env, "raw": parse_raw_env}
+_ENV_PARSERS_BY_FORMAT: Final = {"": parse_env, ".env": parse_env, "raw": parse_raw_env}
 
 
 class Session:
@@ -69,14 +69,14 @@ class Session:
         self._user_directories: set[str] = set()  # values of $HOME and $PWD, once they are used
         self.env_warnings: dict[Problem, None] = {}
         self.redactor = Redactor(name for name, _ in request.environment)
-        self._files = files
-        self._read_bytes = 0
-        self._peeked: dict[tuple[str, int], bytes | None] = {}
-        self._documents: dict[str, list[Document]] = {}
+        self._file_system = files
+        self._total_bytes_read = 0
+        self._optional_file_cache: dict[tuple[str, int], bytes | None] = {}
+        self._documents_by_path: dict[str, list[Document]] = {}
 
     def exists(self, path: str) -> bool:
         """Return whether there is a file or directory of that name."""
-        return _is_valid_path(path) and self._files.exists(path)
+        return _is_valid_path(path) and self._file_system.exists(path)
 
     def is_file(self, path: str) -> bool:
         """Return whether something other than a directory is there: `.env` may be a virtualenv."""
@@ -93,7 +93,7 @@ class Session:
             self.problems.add(mark, where, f"{path[:80]!r} is not a path of a file")
             return None
         try:
-            content = self._files.read(path, bytes_max)
+            content = self._file_system.read(path, bytes_max)
         except DrayError as error:
             self.problems.add(mark, where, error.message, error.hint)
             return None
@@ -102,12 +102,12 @@ class Session:
         elif len(content) > bytes_max:
             self.problems.add(mark, where, f"{path} is larger than {bytes_max:,} bytes")
             return None
-        self._count_bytes(len(content or b""), mark, where)
+        self._count_bytes_read(len(content or b""), mark, where)
         return content
 
-    def _count_bytes(self, size_bytes: int, mark: Mark | None, where: Keys | str) -> None:
-        self._read_bytes += size_bytes
-        if self._read_bytes > READ_BYTES_MAX:
+    def _count_bytes_read(self, size_bytes: int, mark: Mark | None, where: Keys | str) -> None:
+        self._total_bytes_read += size_bytes
+        if self._total_bytes_read > READ_BYTES_MAX:
             message = f"the project's files have more than {READ_BYTES_MAX:,} bytes, with repeats"
             self.problems.add(mark, where, message, TOO_MANY_HINT)
             raise Refused
@@ -115,7 +115,9 @@ class Session:
     def measure(self, path: str, bytes_max: int) -> tuple[int, int]:
         """Return the lines and bytes of a file that is read later; zeros if it cannot be read."""
         try:
-            content = (self._files.read(path, bytes_max) if _is_valid_path(path) else None) or b""
+            content = (
+                self._file_system.read(path, bytes_max) if _is_valid_path(path) else None
+            ) or b""
         except DrayError:
             return 0, 0
         return max(content.count(b"\n"), content.count(b"\r")), len(content)
@@ -128,13 +130,13 @@ class Session:
         """
         if not _is_valid_path(path) or len(self.used_files) >= FILES_MAX:
             return None
-        if (path, bytes_max) not in self._peeked:
+        if (path, bytes_max) not in self._optional_file_cache:
             try:
-                self._peeked[path, bytes_max] = self._files.read(path, bytes_max)
+                self._optional_file_cache[path, bytes_max] = self._file_system.read(path, bytes_max)
             except DrayError:
                 return None
-        content = self._peeked[path, bytes_max]
-        self._count_bytes(len(content or b""), None, "")
+        content = self._optional_file_cache[path, bytes_max]
+        self._count_bytes_read(len(content or b""), None, "")
         if content is None or len(content) > bytes_max:
             return None
         self.used_files[path] = None
@@ -144,26 +146,28 @@ class Session:
         """Return a Compose file's documents; the caller may modify them.
 
         Raises:
-            Unread: It cannot be read.
+            UnreadableFile: It cannot be read.
             Refused: It cannot be parsed.
         """
         documents = self.peek_documents(path, mark, where)
-        del self._documents[path]
+        del self._documents_by_path[path]
         return documents
 
     def peek_documents(self, path: str, mark: Mark | None, where: Keys | str) -> list[Document]:
         """Return a Compose file's documents from the cache; they must not be modified.
 
         Raises:
-            Unread: It cannot be read.
+            UnreadableFile: It cannot be read.
             Refused: It cannot be parsed.
         """
-        if path not in self._documents:
+        if path not in self._documents_by_path:
             content = self.read(path, COMPOSE_BYTES_MAX, mark, where)
             if content is None:
                 raise UnreadableFile
-            self._documents[path] = read_documents(path, content, self.problems, self.budget)
-        return self._documents[path]
+            self._documents_by_path[path] = read_documents(
+                path, content, self.problems, self.budget
+            )
+        return self._documents_by_path[path]
 
     def interpolate(self, tree: Map, environment: Mapping[str, str]) -> None:
         """Replace the variables of a document, in place.
@@ -206,7 +210,7 @@ class Session:
         file_format: str = "",
     ) -> bool:
         """Add the variables of an env file, or record a problem; return whether it was read."""
-        parse = _FORMATS.get(file_format)
+        parse = _ENV_PARSERS_BY_FORMAT.get(file_format)
         if parse is None:
             message = f"{file_format!r} is not a format of env files"
             self.problems.add(mark, where, message, "leave it out, or write raw")
@@ -219,10 +223,10 @@ class Session:
         except BadEnvFile as error:
             self.problems.add((path, error.line, 1), "", error.message)
             return False
-        self._note_env_report(path, report)
+        self._record_env_report(path, report)
         return True
 
-    def _note_env_report(self, path: str, report: EnvReport) -> None:
+    def _record_env_report(self, path: str, report: EnvReport) -> None:
         self.spend(0, (path, 1, 1), "", report.growth)
         for line, key, name in report.unset[: max(PROBLEMS_MAX - len(self.env_warnings), 0)]:
             variable = f"the variable {name}" if name else "the variable after a $ in its value"
@@ -240,7 +244,7 @@ class Session:
         """Return an environment plus the project's `.env`; existing variables win.
 
         Raises:
-            Unread: It cannot be read.
+            UnreadableFile: It cannot be read.
         """
         content = self.read(path, ENV_BYTES_MAX, None, "env file")
         if content is None:
@@ -252,7 +256,7 @@ class Session:
             mark = path, error.line, 1
             self.without_env_file = MalformedEnvFallback(environment, mark, error.message, content)
             return self.without_env_file
-        self._note_env_report(path, report)
+        self._record_env_report(path, report)
         return added | dict(environment)
 
     def with_env_files(
@@ -261,7 +265,7 @@ class Session:
         """Return an environment plus some env files; existing variables win.
 
         Raises:
-            Unread: One cannot be read: variables that it sets would be missing.
+            UnreadableFile: One cannot be read: variables that it sets would be missing.
         """
         if isinstance(environment, MalformedEnvFallback):
             environment.is_needed = True  # Docker Swarm knows no `include`
@@ -284,18 +288,18 @@ class MalformedEnvFallback(UserDict[str, str]):
     """
 
     def __init__(self, given: Mapping[str, str], mark: Mark, message: str, content: bytes) -> None:
-        """Begin with nothing asked for."""
+        """Wrap the process environment; no lookup has needed the file yet."""
         super().__init__(given)
         self.mark = mark
         self.message = message
         self.is_needed = False
-        self._named = frozenset(re.findall(r"\w+", content.decode(errors="replace")))
+        self._words_in_env_file = frozenset(re.findall(r"\w+", content.decode(errors="replace")))
 
     def __contains__(self, name: object) -> bool:
         """Return whether there is a variable."""
-        is_there = super().__contains__(name)
-        self.is_needed |= not is_there and name in self._named
-        return is_there
+        is_set = super().__contains__(name)
+        self.is_needed |= not is_set and name in self._words_in_env_file
+        return is_set
 
     def __missing__(self, name: str) -> str:
         """Note that a variable is missing."""

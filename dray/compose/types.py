@@ -114,10 +114,10 @@ class Problem:
 
     def __str__(self) -> str:
         """Return the problem as one line for display."""
-        place = f"{self.position}: " if self.position else ""
+        location = f"{self.position}: " if self.position else ""
         subject = f"{self.path}: " if self.path else ""
         hint = f" ({self.hint})" if self.hint else ""
-        return f"{place}{subject}{self.message}{hint}"
+        return f"{location}{subject}{self.message}{hint}"
 
 
 @dataclass(frozen=True, slots=True)

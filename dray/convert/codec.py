@@ -55,7 +55,7 @@ CONVERTED: Final[dict[str, Descriptor]] = {
     **spec_pb2.DESCRIPTOR.message_types_by_name,
     **state_pb2.DESCRIPTOR.message_types_by_name,
 }
-_VIEW_MESSAGES: Final[dict[str, Descriptor]] = {
+_API_DESCRIPTORS: Final[dict[str, Descriptor]] = {
     **cluster_pb2.DESCRIPTOR.message_types_by_name,
     **node_pb2.DESCRIPTOR.message_types_by_name,
     **stream_pb2.DESCRIPTOR.message_types_by_name,
@@ -64,23 +64,23 @@ _VIEW_MESSAGES: Final[dict[str, Descriptor]] = {
 }
 # The messages that mirror a class of `dray.views`, by its name.
 VIEWED: Final[dict[str, Descriptor]] = {
-    name: _VIEW_MESSAGES[name] for name in dir(views) if name in _VIEW_MESSAGES
+    name: _API_DESCRIPTORS[name] for name in dir(views) if name in _API_DESCRIPTORS
 }
 # Those of other packages, by the name of their class.
-_REGISTERED: Final[dict[str, Descriptor]] = {}
-_IDS: Final = frozenset({ClusterId, NodeId, RequestId, SchedulerId, TaskId})
-_SCALARS: Final = {
+_REGISTERED_DESCRIPTORS: Final[dict[str, Descriptor]] = {}
+_ID_TYPES: Final = frozenset({ClusterId, NodeId, RequestId, SchedulerId, TaskId})
+_SCALAR_CONVERTERS: Final = {
     str: fields.STRING,
     bool: fields.BOOL,
     bytes: fields.BYTES,
     float: fields.FLOAT,
 }
 # String pairs that are not maps: order matters, or keys may repeat.
-_PAIRS: Final = frozenset({("ContainerSpec", "extra_hosts"), ("Endpoint", "aliases")})
+_ORDERED_PAIR_FIELDS: Final = frozenset({("ContainerSpec", "extra_hosts"), ("Endpoint", "aliases")})
 # Values of absent fields without a default; ids, enumerations and messages have no zero.
-_ZEROS: Final = {str: "", int: 0, float: 0.0, bool: False, bytes: b""}
+_ZERO_VALUES_BY_TYPE: Final = {str: "", int: 0, float: 0.0, bool: False, bytes: b""}
 _PASSTHROUGH_TYPES: Final = (str, int, bool, bytes)
-_DEPTH_MAX: Final = 32  # messages in messages: the contract's deepest has 6
+_MESSAGE_DEPTH_MAX: Final = 32  # messages in messages: the contract's deepest has 6
 
 
 def register(file: FileDescriptor) -> None:
@@ -91,7 +91,7 @@ def register(file: FileDescriptor) -> None:
     for message in file.message_types_by_name.values():
         for descriptor in (message, *message.nested_types):
             assert descriptor.name not in CONVERTED, descriptor.full_name
-            known = _REGISTERED.setdefault(descriptor.name, descriptor)
+            known = _REGISTERED_DESCRIPTORS.setdefault(descriptor.name, descriptor)
             assert known is descriptor, descriptor.full_name
 
 
@@ -124,7 +124,7 @@ def to_proto(value: object, message_type: type[MessageT]) -> MessageT:
         InvalidRequest: A value cannot be encoded: a number out of range, invalid Unicode, a
             malformed id, a list of more than `LIST_ITEMS_MAX`. The message names its path.
     """
-    codec = _codec(type(value))
+    codec = _get_codec(type(value))
     assert codec.descriptor is message_type.DESCRIPTOR, (type(value), message_type)
     try:
         return message_type(**codec.encode(value))
@@ -146,7 +146,7 @@ def from_proto(message: Message, cls: type[ModelT], *, name: str = "") -> ModelT
         InvalidRequest: Something is missing, out of range or unknown. The message and
             `context["field"]` name its path.
     """
-    codec = _codec(cls)
+    codec = _get_codec(cls)
     assert codec.descriptor is message.DESCRIPTOR, (cls, message.DESCRIPTOR.full_name)
     try:
         value = codec.decode(message)
@@ -182,8 +182,10 @@ class Oneof(Generic[ModelT, MessageT]):
         oneof = message_type.DESCRIPTOR.oneofs_by_name["message"]
         names = {field.message_type: field.name for field in oneof.fields}
         self._message_type = message_type
-        self._names = {cls: names[_codec(cls).descriptor] for cls in classes}
-        self._classes = {name: cls for cls, name in self._names.items()}
+        self._field_names_by_class = {cls: names[_get_codec(cls).descriptor] for cls in classes}
+        self._classes_by_field_name = {
+            name: cls for cls, name in self._field_names_by_class.items()
+        }
 
     def to_proto(self, value: ModelT, **others: Any) -> MessageT:
         """Return the message that holds `value`, and the other fields that are named.
@@ -191,9 +193,9 @@ class Oneof(Generic[ModelT, MessageT]):
         Raises:
             InvalidRequest: As `to_proto`.
         """
-        name = self._names[type(value)]
+        name = self._field_names_by_class[type(value)]
         try:
-            return self._message_type(**others, **{name: _codec(type(value)).encode(value)})
+            return self._message_type(**others, **{name: _get_codec(type(value)).encode(value)})
         except ConversionError as problem:
             raise _to_invalid_request(problem, name) from None
 
@@ -204,7 +206,7 @@ class Oneof(Generic[ModelT, MessageT]):
             InvalidRequest: As `from_proto`.
         """
         name = message.WhichOneof("message")
-        cls = self._classes.get(name or "")
+        cls = self._classes_by_field_name.get(name or "")
         return None if cls is None else from_proto(getattr(message, str(name)), cls, name=str(name))
 
 
@@ -217,7 +219,7 @@ def refuse_unknown_fields(message: Message, *, name: str = "") -> None:
         InvalidRequest: Naming the message and the number of the field.
     """
     try:
-        _refuse_unknown(message, _DEPTH_MAX)
+        _raise_on_unknown_fields(message, _MESSAGE_DEPTH_MAX)
     except ConversionError as problem:
         raise _to_invalid_request(
             problem, name, hint="the client is newer than the scheduler; upgrade the schedulers"
@@ -231,7 +233,7 @@ def _message_class(cls: type[Any]) -> type[Message]:
     """
     from google.protobuf.message_factory import GetMessageClass
 
-    return GetMessageClass(_codec(cls).descriptor)
+    return GetMessageClass(_get_codec(cls).descriptor)
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,13 +269,13 @@ class _Codec:
     def encode(self, value: Any) -> dict[str, Any]:
         """Return the arguments of the message's constructor."""
         arguments: dict[str, Any] = {}
-        for row in self.rows:
-            name = row.name
+        for field_codec in self.rows:
+            name = field_codec.name
             item = getattr(value, name)
-            if item is None or (not item and not row.has_presence):
+            if item is None or (not item and not field_codec.has_presence):
                 continue
             try:
-                arguments[name] = row.kind.encode(item)
+                arguments[name] = field_codec.kind.encode(item)
             except ConversionError as problem:
                 problem.path.append(name)
                 raise
@@ -296,20 +298,20 @@ class _Codec:
         return self.cls(**arguments)
 
 
-_CODECS: Final[dict[type[Any], _Codec]] = {}
+_CODECS_BY_CLASS: Final[dict[type[Any], _Codec]] = {}
 
 
-def _codec(cls: type[Any]) -> _Codec:
+def _get_codec(cls: type[Any]) -> _Codec:
     """Return the codec of a class, built on its first use."""
-    codec = _CODECS.get(cls)
+    codec = _CODECS_BY_CLASS.get(cls)
     if codec is None:
-        codec = _CODECS[cls] = _build(cls)
+        codec = _CODECS_BY_CLASS[cls] = _build(cls)
     return codec
 
 
 def _build(cls: type[Any]) -> _Codec:
     """Build the codec of a class. An assertion fails when model and contract do not agree."""
-    descriptor = _descriptor(cls)
+    descriptor = _find_descriptor(cls)
     hints = typing.get_type_hints(cls)
     names = [field.name for field in dataclasses.fields(cls)]
     assert names == [field.name for field in descriptor.fields], (cls, descriptor.full_name)
@@ -317,84 +319,96 @@ def _build(cls: type[Any]) -> _Codec:
     zeros: dict[str, Any] = {}
     required: list[str] = []
     for field, proto in zip(dataclasses.fields(cls), descriptor.fields, strict=True):
-        hint, is_optional = _without_none(hints[field.name])
-        rows.append(_field_codec(cls, hint, is_optional, proto))
+        hint, is_optional = _unwrap_optional(hints[field.name])
+        rows.append(_build_field_codec(cls, hint, is_optional, proto))
         if field.default is MISSING and field.default_factory is MISSING:
-            zero = None if is_optional else _zero(hint)
+            zero = None if is_optional else _zero_value(hint)
             if zero is MISSING:
                 required.append(field.name)
             else:
                 zeros[field.name] = zero
         else:
-            _check_default(field.default, proto)
+            _assert_default_is_encodable(field.default, proto)
     readers = {
-        proto: (row.name, None if row.kind.decode in _PASSTHROUGH_TYPES else row.kind.decode)
-        for proto, row in zip(descriptor.fields, rows, strict=True)
+        proto: (
+            field_codec.name,
+            None if field_codec.kind.decode in _PASSTHROUGH_TYPES else field_codec.kind.decode,
+        )
+        for proto, field_codec in zip(descriptor.fields, rows, strict=True)
     }
     return _Codec(cls, descriptor, tuple(rows), readers, zeros, tuple(required))
 
 
-def _descriptor(cls: type[Any]) -> Descriptor:
+def _find_descriptor(cls: type[Any]) -> Descriptor:
     """Return the message that mirrors a class: by its module first, as two may share a name."""
     if cls is HostPort:
         return types_pb2.Address.DESCRIPTOR
     if _is_view(cls):
         return VIEWED[cls.__name__]
-    return CONVERTED.get(cls.__name__) or _REGISTERED[cls.__name__]
+    return CONVERTED.get(cls.__name__) or _REGISTERED_DESCRIPTORS[cls.__name__]
 
 
 def _is_view(cls: type[Any]) -> bool:
     return cls.__module__.startswith("dray.views")
 
 
-def _field_codec(
+def _build_field_codec(
     cls: type[Any], hint: Any, is_optional: bool, proto: FieldDescriptor
 ) -> _FieldCodec:
     """Return how one field is converted, after checking that both sides mean the same."""
-    kind = _kind(cls, hint, is_optional, proto)
+    kind = _field_converter(cls, hint, is_optional, proto)
     assert kind.proto_type == proto.type, (cls, proto.full_name)
     is_list = get_origin(hint) is tuple and kind is not fields.STRING_LIST
     assert is_list == proto.is_repeated, (cls, proto.full_name)
-    assert proto.has_presence or not is_optional or _has_empty_form(hint), (cls, proto.full_name)
+    assert proto.has_presence or not is_optional or _can_zero_mean_none(hint), (
+        cls,
+        proto.full_name,
+    )
     # Interned, because keyword arguments are matched by identity first.
     return _FieldCodec(sys.intern(proto.name), kind, proto.has_presence)
 
 
-def _kind(cls: type[Any], hint: Any, is_optional: bool, proto: FieldDescriptor) -> FieldConverter:
+def _field_converter(
+    cls: type[Any], hint: Any, is_optional: bool, proto: FieldDescriptor
+) -> FieldConverter:
     if hint == StringMap:
-        return fields.PAIRS if (cls.__name__, proto.name) in _PAIRS else fields.STRING_MAP
+        return (
+            fields.PAIRS
+            if (cls.__name__, proto.name) in _ORDERED_PAIR_FIELDS
+            else fields.STRING_MAP
+        )
     if get_origin(hint) is tuple:
         item, ellipsis = get_args(hint)
         assert ellipsis is ...
         if is_optional:
             assert item is str, (cls, proto.full_name)
             return fields.STRING_LIST
-        return fields.list_kind(_item_kind(item, proto))
-    return _item_kind(hint, proto)
+        return fields.list_kind(_item_converter(item, proto))
+    return _item_converter(hint, proto)
 
 
-def _has_empty_form(hint: Any) -> bool:
+def _can_zero_mean_none(hint: Any) -> bool:
     """Return whether zero on the wire is not a value of the type, so that it can stand for None."""
-    return hint in _IDS or (isinstance(hint, type) and issubclass(hint, enum.Enum))
+    return hint in _ID_TYPES or (isinstance(hint, type) and issubclass(hint, enum.Enum))
 
 
-def _item_kind(hint: Any, proto: FieldDescriptor) -> FieldConverter:
-    if hint in _IDS:
+def _item_converter(hint: Any, proto: FieldDescriptor) -> FieldConverter:
+    if hint in _ID_TYPES:
         return fields.ID
     hint = getattr(hint, "__supertype__", hint)  # a NewType is its base on the wire
-    if hint in _SCALARS:
-        return _SCALARS[hint]
+    if hint in _SCALAR_CONVERTERS:
+        return _SCALAR_CONVERTERS[hint]
     if hint is int:
         return fields.int_kind(proto.type)
     if issubclass(hint, enum.Enum):
-        _check_enum(hint, proto)
+        _assert_enum_matches_proto(hint, proto)
         return fields.enum_kind(hint)
-    nested = _codec(hint)
+    nested = _get_codec(hint)
     assert nested.descriptor is proto.message_type, (hint, proto.full_name)
     return FieldConverter(nested.encode, nested.decode, FieldDescriptor.TYPE_MESSAGE)
 
 
-def _check_enum(members: type[enum.Enum], proto: FieldDescriptor) -> None:
+def _assert_enum_matches_proto(members: type[enum.Enum], proto: FieldDescriptor) -> None:
     """Check that both sides have the same names with the same numbers, and 0 for absence."""
     descriptor = proto.enum_type
     assert descriptor is not None, proto.full_name
@@ -405,13 +419,13 @@ def _check_enum(members: type[enum.Enum], proto: FieldDescriptor) -> None:
     assert on_wire == in_model, (on_wire, in_model)
 
 
-def _check_default(default: Any, proto: FieldDescriptor) -> None:
+def _assert_default_is_encodable(default: Any, proto: FieldDescriptor) -> None:
     """Check that an absent field can be told from zero where the model's default is not zero."""
     is_zero = not default or isinstance(default, enum.Enum)  # an absent enumeration is never zero
     assert is_zero or proto.has_presence, proto.full_name
 
 
-def _without_none(hint: Any) -> tuple[Any, bool]:
+def _unwrap_optional(hint: Any) -> tuple[Any, bool]:
     """Return a type hint without `| None`, and whether it had it."""
     if isinstance(hint, types.UnionType) or get_origin(hint) is typing.Union:
         (inner,) = (part for part in get_args(hint) if part is not types.NoneType)
@@ -419,16 +433,16 @@ def _without_none(hint: Any) -> tuple[Any, bool]:
     return hint, False
 
 
-def _zero(hint: Any) -> Any:
+def _zero_value(hint: Any) -> Any:
     """Return the zero value of a type, or MISSING if it has none."""
-    if hint in _IDS:
+    if hint in _ID_TYPES:
         return MISSING
     if get_origin(hint) is tuple:
         return ()
-    return _ZEROS.get(getattr(hint, "__supertype__", hint), MISSING)
+    return _ZERO_VALUES_BY_TYPE.get(getattr(hint, "__supertype__", hint), MISSING)
 
 
-def _refuse_unknown(message: Message, depth_left: int) -> None:
+def _raise_on_unknown_fields(message: Message, depth_left: int) -> None:
     unknown = UnknownFieldSet(message)
     if len(unknown):
         what, number = message.DESCRIPTOR.name, unknown[0].field_number
@@ -440,15 +454,17 @@ def _refuse_unknown(message: Message, depth_left: int) -> None:
     for descriptor, value in message.ListFields():
         if descriptor.type != FieldDescriptor.TYPE_MESSAGE:
             continue
-        for index, item in _items(descriptor, value):
+        for index, item in _child_messages(descriptor, value):
             try:
-                _refuse_unknown(item, depth_left - 1)
+                _raise_on_unknown_fields(item, depth_left - 1)
             except ConversionError as problem:
                 problem.path += [*index, descriptor.name]
                 raise
 
 
-def _items(descriptor: FieldDescriptor, value: Any) -> Iterator[tuple[tuple[str, ...], Message]]:
+def _child_messages(
+    descriptor: FieldDescriptor, value: Any
+) -> Iterator[tuple[tuple[str, ...], Message]]:
     if descriptor.is_repeated:
         yield from (((f"[{index}]",), item) for index, item in enumerate(value))
     else:

@@ -25,7 +25,7 @@ ERROR_DETAIL_KEY: Final = "dray-error-bin"  # gRPC sends keys that end in -bin a
 ERROR_DETAIL_BYTES_MAX: Final = 4_096  # gRPC refuses more than 8 KiB of metadata in all
 _MESSAGE_LENGTH_MAX: Final = 500  # characters, at most 4 bytes each
 _HINT_LENGTH_MAX: Final = 250
-_CLASSES: Final[dict[str, type[DrayError]]] = {
+_ERROR_CLASSES_BY_NAME: Final[dict[str, type[DrayError]]] = {
     name: cls
     for name, cls in vars(errors).items()
     if isinstance(cls, type) and issubclass(cls, DrayError)
@@ -37,7 +37,9 @@ def error_to_proto(error: DrayError) -> types_pb2.ErrorDetail:
 
     Long strings are truncated, and context entries that do not fit are dropped.
     """
-    name = next(cls.__name__ for cls in type(error).__mro__ if cls.__name__ in _CLASSES)
+    name = next(
+        cls.__name__ for cls in type(error).__mro__ if cls.__name__ in _ERROR_CLASSES_BY_NAME
+    )
     detail = types_pb2.ErrorDetail(
         name=name,
         message=_truncate(error.message, _MESSAGE_LENGTH_MAX),
@@ -71,7 +73,7 @@ def error_from_proto(code: int, message: str, detail: bytes | None) -> DrayError
             parsed.ParseFromString(detail)
         except DecodeError:
             parsed.Clear()
-    cls = _CLASSES.get(parsed.name, DrayError)
+    cls = _ERROR_CLASSES_BY_NAME.get(parsed.name, DrayError)
     return cls(
         parsed.message or message,
         code=error_code,

@@ -74,7 +74,7 @@ class FieldConverter:
 
 
 def int_kind(proto_type: int) -> FieldConverter:
-    """Return the kind of integers that fit into the given protobuf type."""
+    """Return the converter of integers that fit into the given protobuf type."""
     assert proto_type in _INT_BITS, proto_type
     bits = _INT_BITS[proto_type]
     low, high = -(2 ** (bits - 1)), 2 ** (bits - 1) - 1
@@ -88,7 +88,7 @@ def int_kind(proto_type: int) -> FieldConverter:
 
 
 def enum_kind(members: type[enum.Enum]) -> FieldConverter:
-    """Return the kind of an enumeration; the model's values are the numbers on the wire."""
+    """Return the converter of an enumeration; the model's values are the numbers on the wire."""
     by_number = {member.value: member for member in members}
 
     def encode(value: enum.Enum) -> int:
@@ -103,18 +103,18 @@ def enum_kind(members: type[enum.Enum]) -> FieldConverter:
 
 
 def list_kind(item: FieldConverter) -> FieldConverter:
-    """Return the kind of a tuple of items of one kind."""
+    """Return the converter of a tuple of items of one type."""
 
     def convert_each(convert: Callable[[Any], Any], values: Any) -> list[Any]:
         _check_length(values)
-        done: list[Any] = []
+        converted: list[Any] = []
         try:
             for value in values:
-                done.append(convert(value))  # noqa: PERF401 - its length is the index of a problem
+                converted.append(convert(value))  # noqa: PERF401 - its length is the index of a problem
         except ConversionError as problem:
-            problem.path.append(f"[{len(done)}]")
+            problem.path.append(f"[{len(converted)}]")
             raise
-        return done
+        return converted
 
     def encode(values: Any) -> list[Any]:
         return convert_each(item.encode, values)
@@ -167,8 +167,8 @@ def _decode_pairs(pairs: Any) -> tuple[tuple[str, str], ...]:
 
 def _decode_map(pairs: Any) -> tuple[tuple[str, str], ...]:
     values = sorted(_decode_pairs(pairs))
-    for (key, _), (following, _) in pairwise(values):
-        if key == following:
+    for (key, _), (next_key, _) in pairwise(values):
+        if key == next_key:
             raise ConversionError(f"the key {key[:100]!r} occurs twice")
     return tuple(values)
 

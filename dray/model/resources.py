@@ -28,7 +28,7 @@ __all__ = [
 ]
 
 GPU_MILLIS_WHOLE: Final = 1000  # a GPU is shared in thousandths
-_LOAD_FLOOR: Final = (100, 200 * 1024**2)
+_MIN_CPU_MILLIS_AND_MEMORY_BYTES: Final = (100, 200 * 1024**2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +111,9 @@ class ResourceReservations:
 
         At least 0.1 CPU and 200 MiB, as most tasks reserve nothing.
         """
-        return max(self.cpu_millis, _LOAD_FLOOR[0]), max(self.memory_bytes, _LOAD_FLOOR[1])
+        return max(self.cpu_millis, _MIN_CPU_MILLIS_AND_MEMORY_BYTES[0]), max(
+            self.memory_bytes, _MIN_CPU_MILLIS_AND_MEMORY_BYTES[1]
+        )
 
 
 @dataclass(frozen=True, slots=True)

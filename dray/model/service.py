@@ -420,9 +420,9 @@ class ServiceSpec:
         """
         if self.dray.singleton != other.dray.singleton or not self.has_pin_of(other):
             return False
-        if self.ports != other.ports and _without_takeover(self.ports) != _without_takeover(
-            other.ports
-        ):
+        if self.ports != other.ports and _ports_without_takeover_flag(
+            self.ports
+        ) != _ports_without_takeover_flag(other.ports):
             return False
         if self.task == other.task:
             return True
@@ -430,6 +430,6 @@ class ServiceSpec:
         return other.task.restart != rule and replace(other.task, restart=rule) == self.task
 
 
-def _without_takeover(ports: tuple[PublishedPort, ...]) -> tuple[PublishedPort, ...]:
+def _ports_without_takeover_flag(ports: tuple[PublishedPort, ...]) -> tuple[PublishedPort, ...]:
     """Return ports without `takes_over`, which does not affect tasks."""
     return tuple(replace(port, takes_over=False) for port in ports)

@@ -18,13 +18,13 @@ __all__ = ["FUNCTIONS", "LENGTH_MAX", "Function", "Group", "Value", "format_valu
 LENGTH_MAX: Final = 1_048_576  # characters of a result, and of each value on the way to it
 WIDTH_MAX: Final = 100  # characters that printf pads to
 
-_VERB: Final = re.compile(r"%([-+# 0]*)([0-9]*)(?:\.([0-9]*))?(.?)", re.DOTALL)
-_NUMBERS: Final = {"d": "d", "x": "x", "X": "X", "o": "o", "b": "b"}
-_ESCAPES: Final = {
+_PRINTF_VERB_PATTERN: Final = re.compile(r"%([-+# 0]*)([0-9]*)(?:\.([0-9]*))?(.?)", re.DOTALL)
+_INTEGER_FORMATS_BY_VERB: Final = {"d": "d", "x": "x", "X": "X", "o": "o", "b": "b"}
+_GO_STRING_ESCAPES: Final = {
     "\\": "\\\\", '"': '\\"', "\a": "\\a", "\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r",
     "\t": "\\t", "\v": "\\v",
 }  # fmt: skip
-_HTML: Final = str.maketrans(
+_HTML_ESCAPE_TABLE: Final = str.maketrans(
     {"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&#34;", "'": "&#39;", "\0": "\ufffd"}
 )
 
@@ -46,7 +46,7 @@ class Group:
             path: How the template has written this group.
 
         Raises:
-            Fault: There is no such field.
+            TemplateError: There is no such field.
         """
         if name in self._fields:
             return self._fields[name]
@@ -72,7 +72,7 @@ def format_value(value: Value) -> str:
     """Format a value for template output.
 
     Raises:
-        Fault: It is a group of fields.
+        TemplateError: It is a group of fields.
     """
     if isinstance(value, str):
         return value
@@ -101,7 +101,7 @@ def _type_name(value: Value) -> str:
 # ---- comparisons ---------------------------------------------------------------------------------
 
 
-def _equal(*values: Value) -> bool:
+def _builtin_eq(*values: Value) -> bool:
     """Return whether the first value is one of the others."""
     if len(values) < 2:
         raise TemplateError("needs two values")
@@ -124,16 +124,16 @@ def _equal(*values: Value) -> bool:
     return False
 
 
-def _not_equal(*values: Value) -> bool:
+def _builtin_ne(*values: Value) -> bool:
     if len(values) != 2:
         raise TemplateError("needs two values")
-    return not _equal(*values)
+    return not _builtin_eq(*values)
 
 
-def _less(*values: Value) -> bool:
+def _builtin_lt(*values: Value) -> bool:
     if len(values) != 2:
         raise TemplateError("needs two values")
-    if _equal(*values):
+    if _builtin_eq(*values):
         return False
     first, second = values
     if isinstance(first, str) and isinstance(second, str):
@@ -143,7 +143,7 @@ def _less(*values: Value) -> bool:
     return first < second
 
 
-def _not(*values: Value) -> bool:
+def _builtin_not(*values: Value) -> bool:
     if len(values) != 1:
         raise TemplateError("needs one value")
     return not is_true(values[0])
@@ -152,7 +152,7 @@ def _not(*values: Value) -> bool:
 # ---- parts ---------------------------------------------------------------------------------------
 
 
-def _index(*values: Value) -> Value:
+def _builtin_index(*values: Value) -> Value:
     if not values:
         raise TemplateError("a value is missing")
     value, *keys = values
@@ -160,30 +160,30 @@ def _index(*values: Value) -> Value:
         if isinstance(value, Mapping) and isinstance(key, str):
             value = value.get(key, "")
         elif isinstance(value, str) and isinstance(key, int) and _is_number(key):
-            value = _bytes(value, key, key + 1)[0]
+            value = _slice_utf8_bytes(value, key, key + 1)[0]
         else:
             raise TemplateError(f"{_type_name(value)} has no entries by {_type_name(key)}")
     return value
 
 
-def _slice(*values: Value) -> str:
+def _builtin_slice(*values: Value) -> str:
     text, *ends = values or (None,)
     numbers = [end for end in ends if isinstance(end, int) and _is_number(end)]
     if not isinstance(text, str) or len(numbers) < len(ends) or len(ends) > 2:
         raise TemplateError("needs a text and two numbers")
-    size_bytes = _len(text)
+    size_bytes = _builtin_len(text)
     begin, end = (*numbers, *(0, size_bytes)[len(numbers) :])
-    return _bytes(text, begin, end).decode(errors="surrogateescape")
+    return _slice_utf8_bytes(text, begin, end).decode(errors="surrogateescape")
 
 
-def _bytes(text: str, begin: int, end: int) -> bytes:
+def _slice_utf8_bytes(text: str, begin: int, end: int) -> bytes:
     data = text.encode(errors="surrogateescape")
     if not 0 <= begin <= end <= len(data):
         raise TemplateError(f"{begin} to {end} is outside of a text of {len(data)} bytes")
     return data[begin:end]
 
 
-def _len(*values: Value) -> int:
+def _builtin_len(*values: Value) -> int:
     if len(values) != 1 or not isinstance(values[0], str | Mapping):
         raise TemplateError("needs one text")
     value = values[0]
@@ -193,7 +193,7 @@ def _len(*values: Value) -> int:
 # ---- texts ---------------------------------------------------------------------------------------
 
 
-def _print(*values: Value) -> str:
+def _builtin_print(*values: Value) -> str:
     """Concatenate values, with a space between two that are not strings."""
     text, before = "", ""
     for index, value in enumerate(values):
@@ -204,22 +204,22 @@ def _print(*values: Value) -> str:
     return text
 
 
-def _println(*values: Value) -> str:
+def _builtin_println(*values: Value) -> str:
     return " ".join(map(format_value, values)) + "\n"
 
 
-def _printf(*values: Value) -> str:
+def _builtin_printf(*values: Value) -> str:
     if not values or not isinstance(values[0], str):
         raise TemplateError("must begin with a text")
-    left = list(values[1:])
+    arguments = list(values[1:])
 
-    def written(found: re.Match[str]) -> str:
+    def expand_verb(found: re.Match[str]) -> str:
         flags, width, precision, verb = found.groups()
         if verb == "%":
             return "%"
-        if not left:
+        if not arguments:
             raise TemplateError(f"a value for {found[0]} is missing")
-        text = _format_verb(left.pop(0), verb, flags, precision, found[0])
+        text = _format_verb(arguments.pop(0), verb, flags, precision, found[0])
         size = int(width[:9] or 0)
         if size > WIDTH_MAX:
             raise TemplateError(f"{found[0]} is wider than {WIDTH_MAX}")
@@ -227,17 +227,17 @@ def _printf(*values: Value) -> str:
             return text.ljust(size)
         return text.zfill(size) if "0" in flags else text.rjust(size)
 
-    text = _VERB.sub(written, values[0])
-    if left:
-        raise TemplateError(f"{len(left)} more values than the text has places for")
+    text = _PRINTF_VERB_PATTERN.sub(expand_verb, values[0])
+    if arguments:
+        raise TemplateError(f"{len(arguments)} more values than the text has places for")
     return text
 
 
-def _format_verb(value: Value, verb: str, flags: str, precision: str | None, whole: str) -> str:
+def _format_verb(value: Value, verb: str, flags: str, precision: str | None, directive: str) -> str:
     length = None if precision is None else int(precision[:9] or 0)
-    if verb in _NUMBERS and isinstance(value, int) and not isinstance(value, bool):
+    if verb in _INTEGER_FORMATS_BY_VERB and isinstance(value, int) and not isinstance(value, bool):
         sign = "+" if "+" in flags else " " if " " in flags else ""
-        return format(value, f"{sign}{'#' if '#' in flags else ''}{_NUMBERS[verb]}")
+        return format(value, f"{sign}{'#' if '#' in flags else ''}{_INTEGER_FORMATS_BY_VERB[verb]}")
     if verb == "v":
         return format_value(value)[:length] if isinstance(value, str) else format_value(value)
     if verb == "t" and isinstance(value, bool):
@@ -247,26 +247,26 @@ def _format_verb(value: Value, verb: str, flags: str, precision: str | None, who
             case "s":
                 return value[:length]
             case "q":
-                return f'"{_escape(value[:length])}"'
+                return f'"{_escape_go_string(value[:length])}"'
             case "x" | "X":
                 digits = value.encode(errors="surrogateescape")[:length].hex()
                 return digits if verb == "x" else digits.upper()
     if verb not in "vtsqxXdob" or not verb:
-        raise TemplateError(f"{whole} is not supported", "write %s, %d or %v")
+        raise TemplateError(f"{directive} is not supported", "write %s, %d or %v")
     raise TemplateError(
-        f"{whole} does not fit {_type_name(value)}", "write %s" if verb == "d" else "write %v"
+        f"{directive} does not fit {_type_name(value)}", "write %s" if verb == "d" else "write %v"
     )
 
 
-def _escape(text: str) -> str:
+def _escape_go_string(text: str) -> str:
     """Return a string as Go writes it between quotes."""
     return "".join(
-        _ESCAPES.get(char) or (char if char.isprintable() else f"\\x{ord(char):02x}")
+        _GO_STRING_ESCAPES.get(char) or (char if char.isprintable() else f"\\x{ord(char):02x}")
         for char in text
     )
 
 
-def _join(*values: Value) -> str:
+def _builtin_join(*values: Value) -> str:
     """Join strings with the first one; Swarm adds it to the language."""
     texts = [value for value in values if isinstance(value, str)]
     if not texts or len(texts) < len(values):
@@ -279,21 +279,21 @@ def _join(*values: Value) -> str:
 FUNCTIONS: Final[Mapping[str, Function]] = {
     "and": lambda *values: None,  # `execute` evaluates both itself, to short-circuit
     "or": lambda *values: None,
-    "not": _not,
-    "eq": _equal,
-    "ne": _not_equal,
-    "lt": _less,
-    "ge": lambda *values: not _less(*values),
-    "gt": lambda *values: not (_less(*values) or _equal(*values)),
-    "le": lambda *values: _less(*values) or _equal(*values),
-    "index": _index,
-    "slice": _slice,
-    "len": _len,
-    "print": _print,
-    "println": _println,
-    "printf": _printf,
-    "html": lambda *values: _print(*values).translate(_HTML),
-    "urlquery": lambda *values: quote_plus(_print(*values), errors="surrogateescape"),
-    "join": _join,
+    "not": _builtin_not,
+    "eq": _builtin_eq,
+    "ne": _builtin_ne,
+    "lt": _builtin_lt,
+    "ge": lambda *values: not _builtin_lt(*values),
+    "gt": lambda *values: not (_builtin_lt(*values) or _builtin_eq(*values)),
+    "le": lambda *values: _builtin_lt(*values) or _builtin_eq(*values),
+    "index": _builtin_index,
+    "slice": _builtin_slice,
+    "len": _builtin_len,
+    "print": _builtin_print,
+    "println": _builtin_println,
+    "printf": _builtin_printf,
+    "html": lambda *values: _builtin_print(*values).translate(_HTML_ESCAPE_TABLE),
+    "urlquery": lambda *values: quote_plus(_builtin_print(*values), errors="surrogateescape"),
+    "join": _builtin_join,
 }
 """By name. Each takes any number of values, and raises `TemplateError` for unsuitable ones."""

@@ -61,8 +61,8 @@ HOSTNAME_BYTES_MAX: Final = 64  # Linux' HOST_NAME_MAX
 VOLUME_NAME_BYTES_MAX: Final = 255  # Docker makes a directory of that name
 CONTENT_FUNCTIONS: Final = ("env", "secret", "config")
 
-_VOLUME_NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
-_SWARM_FIELD: Final = re.compile(r"\.(Node|Service|Task)\b")
+_VOLUME_NAME_PATTERN: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
+_SWARM_FIELD_PATTERN: Final = re.compile(r"\.(Node|Service|Task)\b")
 _CACHEABLE_LENGTH_MAX: Final = 1_024  # characters
 _EXCERPT_LENGTH_MAX: Final = 60  # characters of an action in a message
 
@@ -118,18 +118,18 @@ class Placeholders:
         dashboards and scripts that came from Swarm look for it.
         """
         name = service_name(self.project, self.service)
-        place = str(self.slot) if self.slot else self.node_id
+        slot_name = str(self.slot) if self.slot else self.node_id
         platform = Group(OS=self.os, Architecture=self.machine)
         return Group(
             Service=Group(
                 ID=service_id(self.project, self.service), Name=name, Labels=dict(self.labels)
             ),
             Node=Group(ID=self.node_id, Hostname=self.node_name, Platform=platform),
-            Task=Group(ID=self.task_id, Name=f"{name}.{place}.{self.task_id}", Slot=place),
+            Task=Group(ID=self.task_id, Name=f"{name}.{slot_name}.{self.task_id}", Slot=slot_name),
         )
 
 
-_DUMMY_VALUES: Final = Placeholders("project", "service", slot=1)
+_DUMMY_PLACEHOLDERS: Final = Placeholders("project", "service", slot=1)
 
 
 def service_name(project: str, service: str) -> str:
@@ -148,21 +148,21 @@ def has_placeholders(text: str | None) -> bool:
 
 
 def fill(
-    text: str, given: Group, functions: Mapping[str, Callable[..., Value]] | None = None
+    text: str, root: Group, functions: Mapping[str, Callable[..., Value]] | None = None
 ) -> str | TemplateProblem:
     """Return a string with its placeholders filled in.
 
     Args:
         text: The text.
-        given: What `.` is.
+        root: What `.` is.
         functions: Functions beside those of the language.
     """
     if not has_placeholders(text):
         return text
     try:
         template = _parse_template(text, tuple(functions or ()))
-        _check_fields(template, given)
-        return run(template, given, functions)
+        _check_fields_exist(template, root)
+        return run(template, root, functions)
     except TemplateError as fault:
         return TemplateProblem(f"{_error_prefix(text, fault.at)}{fault.message}", fault.hint)
 
@@ -180,10 +180,10 @@ def _parse_cached(text: str) -> Template:
     return parse(text, FUNCTIONS)
 
 
-def _check_fields(template: Template, given: Group) -> None:
+def _check_fields_exist(template: Template, root: Group) -> None:
     """Refuse unknown fields also where this task does not need them."""
     for path, at in template.fields.items():
-        value: Value = given
+        value: Value = root
         shown = ""
         for name in path:
             if not isinstance(value, Group):
@@ -241,13 +241,13 @@ def could_expand_to(template: str, text: str) -> bool:
         nodes = _parse_template(template).nodes
     except TemplateError:
         return template == text
-    fixed = [""]
+    literals = [""]
     for node in nodes:
         if isinstance(node, str):
-            fixed[-1] += node
+            literals[-1] += node
         else:
-            fixed.append("")
-    first, *others = fixed
+            literals.append("")
+    first, *others = literals
     if not others:
         return text == first
     *between, last = others
@@ -272,46 +272,46 @@ def is_template(container: ContainerSpec, volumes: Iterable[VolumeSpec]) -> bool
     """
     return (
         has_placeholders(container.hostname)
-        or any(_is_variable_template(variable.value) for variable in container.environment)
+        or any(_is_env_value_template(variable.value) for variable in container.environment)
         or any(map(_is_mount_template, container.mounts))
         or any(map(_is_volume_template, volumes))
     )
 
 
-def _is_variable_template(text: str | None) -> bool:
+def _is_env_value_template(text: str | None) -> bool:
     if text is None or not has_placeholders(text):
         return False
-    return _uses_swarm_fields(text) or isinstance(fill(text, _DUMMY_VALUES.given), str)
+    return _uses_swarm_fields(text) or isinstance(fill(text, _DUMMY_PLACEHOLDERS.given), str)
 
 
 def fill_container(
-    container: ContainerSpec, values: Placeholders, mistakes: TemplateProblems
+    container: ContainerSpec, values: Placeholders, errors: TemplateProblems
 ) -> ContainerSpec:
     """Return a container with its placeholders expanded; invalid ones are left unchanged.
 
     Args:
         container: The container of a service.
         values: Those of one task.
-        mistakes: Receives every error, by its path below the service.
+        errors: Receives every error, by its path below the service.
     """
     if not container.placeholders:
         return container
-    given = values.given
+    root = values.given
     hostname = container.hostname
     if hostname is not None and has_placeholders(hostname):
-        hostname = _fill_or_record(hostname, given, ("hostname",), mistakes)
+        hostname = _expand_or_record_error(hostname, root, ("hostname",), errors)
         size_bytes = len(hostname.encode())
         if size_bytes > HOSTNAME_BYTES_MAX and hostname != container.hostname:
             message = f"{hostname!r} has {size_bytes} bytes; the limit is {HOSTNAME_BYTES_MAX}"
-            mistakes["hostname",] = TemplateProblem(message, "shorten it")
+            errors["hostname",] = TemplateProblem(message, "shorten it")
     return replace(
         container,
         hostname=hostname,
         environment=tuple(
-            _fill_variable(variable, given, mistakes) for variable in container.environment
+            _expand_env_variable(variable, root, errors) for variable in container.environment
         ),
         mounts=tuple(
-            _fill_mount(mount, given, ("volumes", index), mistakes)
+            _expand_mount(mount, root, ("volumes", index), errors)
             for index, mount in enumerate(container.mounts)
         ),
     )
@@ -323,19 +323,19 @@ def _is_mount_template(mount: Mount) -> bool:
     return any(map(has_placeholders, texts))
 
 
-def _fill_or_record(text: str, given: Group, path: Path, errors: TemplateProblems) -> str:
-    result = fill(text, given)
+def _expand_or_record_error(text: str, root: Group, path: Path, errors: TemplateProblems) -> str:
+    result = fill(text, root)
     if isinstance(result, TemplateProblem):
         errors[path] = result
         return text
     return result
 
 
-def _fill_variable(variable: EnvVar, given: Group, errors: TemplateProblems) -> EnvVar:
+def _expand_env_variable(variable: EnvVar, root: Group, errors: TemplateProblems) -> EnvVar:
     text = variable.value
     if text is None or not has_placeholders(text):
         return variable
-    result = fill(text, given)
+    result = fill(text, root)
     if isinstance(result, TemplateProblem):
         if _uses_swarm_fields(text):  # else it is meant for the program
             errors["environment", variable.name] = result
@@ -346,27 +346,29 @@ def _fill_variable(variable: EnvVar, given: Group, errors: TemplateProblems) -> 
 def _uses_swarm_fields(text: str) -> bool:
     """Return whether a template refers to `.Node`, `.Service` or `.Task`, validly or not."""
     actions = (piece.partition("}}")[0] for piece in text.split("{{")[1:])
-    return any(_SWARM_FIELD.search(action) for action in actions)
+    return any(_SWARM_FIELD_PATTERN.search(action) for action in actions)
 
 
-def _fill_mount(mount: Mount, given: Group, path: Path, errors: TemplateProblems) -> Mount:
+def _expand_mount(mount: Mount, root: Group, path: Path, errors: TemplateProblems) -> Mount:
     if not _is_mount_template(mount):
         return mount
     options = mount.volume and replace(
         mount.volume,
-        labels=_fill_map(mount.volume.labels, given, (*path, "volume", "labels"), errors),
+        labels=_expand_map_values(mount.volume.labels, root, (*path, "volume", "labels"), errors),
     )
     return replace(
         mount,
-        source=_fill_or_record(mount.source, given, (*path, "source"), errors),
-        target=_fill_or_record(mount.target, given, (*path, "target"), errors),
+        source=_expand_or_record_error(mount.source, root, (*path, "source"), errors),
+        target=_expand_or_record_error(mount.target, root, (*path, "target"), errors),
         volume=options,
     )
 
 
-def _fill_map(values: StringMap, given: Group, path: Path, errors: TemplateProblems) -> StringMap:
+def _expand_map_values(
+    values: StringMap, root: Group, path: Path, errors: TemplateProblems
+) -> StringMap:
     return string_map(
-        {key: _fill_or_record(text, given, (*path, key), errors) for key, text in values}
+        {key: _expand_or_record_error(text, root, (*path, key), errors) for key, text in values}
     )
 
 
@@ -375,29 +377,29 @@ def _is_volume_template(volume: VolumeSpec) -> bool:
     return any(map(has_placeholders, texts))
 
 
-def fill_volume(volume: VolumeSpec, values: Placeholders, mistakes: TemplateProblems) -> VolumeSpec:
+def fill_volume(volume: VolumeSpec, values: Placeholders, errors: TemplateProblems) -> VolumeSpec:
     """Return a volume with its placeholders expanded; invalid ones are left unchanged.
 
     Args:
         volume: A volume that a task mounts.
         values: Those of the task.
-        mistakes: Receives every error, by its path below the volume.
+        errors: Receives every error, by its path below the volume.
     """
     if not _is_volume_template(volume):
         return volume
-    given = values.given
-    name = _fill_or_record(volume.name, given, ("name",), mistakes)
+    root = values.given
+    name = _expand_or_record_error(volume.name, root, ("name",), errors)
     if name != volume.name:
-        is_name = _VOLUME_NAME.fullmatch(name) or volume.driver not in ("", "local")
+        is_name = _VOLUME_NAME_PATTERN.fullmatch(name) or volume.driver not in ("", "local")
         if not is_name or len(name.encode()) > VOLUME_NAME_BYTES_MAX:
             message = f"{name[:100]!r} is not the name of a volume"
             hint = "use 2 to 255 letters, digits, '_', '.' and '-', a letter or digit first"
-            mistakes["name",] = TemplateProblem(message, hint)
+            errors["name",] = TemplateProblem(message, hint)
     return replace(
         volume,
         name=name,
-        driver_opts=_fill_map(volume.driver_opts, given, ("driver_opts",), mistakes),
-        labels=_fill_map(volume.labels, given, ("labels",), mistakes),
+        driver_opts=_expand_map_values(volume.driver_opts, root, ("driver_opts",), errors),
+        labels=_expand_map_values(volume.labels, root, ("labels",), errors),
     )
 
 
@@ -432,23 +434,23 @@ def fill_content(
     variables = {variable.name: variable.value or "" for variable in container.environment}
 
     def env(*names: Value) -> str:
-        return variables.get(_name_argument(names), "")
+        return variables.get(_single_name_argument(names), "")
 
     def secret(*names: Value) -> str:
         sources = {
             name: secret.source
             for secret in container.secrets
-            for name in _template_names(secret.target)
+            for name in _names_of_mounted_file(secret.target)
         }
-        return _decode(_mounted_content(_name_argument(names), "secret", sources, secrets))
+        return _decode(_mounted_content(_single_name_argument(names), "secret", sources, secrets))
 
     def config(*names: Value) -> str:
         sources = {
             name: config.source
             for config in container.configs
-            for name in _template_names(config.target)
+            for name in _names_of_mounted_file(config.target)
         }
-        return _decode(_mounted_content(_name_argument(names), "config", sources, configs))
+        return _decode(_mounted_content(_single_name_argument(names), "config", sources, configs))
 
     functions = dict(zip(CONTENT_FUNCTIONS, (env, secret, config), strict=True))
     filled = fill(_decode(content), values.given, functions)
@@ -461,20 +463,20 @@ def _decode(content: bytes) -> str:
     return content.decode(errors="surrogateescape")
 
 
-def _name_argument(values: tuple[Value, ...]) -> str:
+def _single_name_argument(values: tuple[Value, ...]) -> str:
     if len(values) != 1 or not isinstance(values[0], str):
         raise TemplateError("needs one name")
     return values[0]
 
 
-def _template_names(target: str) -> tuple[str, ...]:
+def _names_of_mounted_file(target: str) -> tuple[str, ...]:
     """Return the names of a mounted file in a template: its path and its short name."""
     return (target, target.removeprefix("/run/secrets/").removeprefix("/"))
 
 
 def _mounted_content(
-    name: str, what: str, sources: Mapping[str, str], contents: Mapping[str, bytes]
+    name: str, kind: str, sources: Mapping[str, str], contents: Mapping[str, bytes]
 ) -> bytes:
     if name not in sources:
-        raise TemplateError(f"the service mounts no {what} as {name!r}", f"add it under {what}s:")
+        raise TemplateError(f"the service mounts no {kind} as {name!r}", f"add it under {kind}s:")
     return contents.get(sources[name], b"")  # a missing one is reported elsewhere

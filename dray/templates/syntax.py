@@ -30,10 +30,10 @@ __all__ = [
 DEPTH_MAX: Final = 50  # blocks in blocks, and parentheses in parentheses
 VARIABLES_MAX: Final = 100  # at a time
 
-_SPACE: Final = " \t\r\n"
-_COMMENT: Final = re.compile(r"\{\{(-[ \t\r\n]+)?/\*.*?\*/([ \t\r\n]+-)?\}\}", re.DOTALL)
-_END: Final = re.compile(r"([ \t\r\n]+-)?\}\}")
-_TOKEN: Final = re.compile(
+_WHITESPACE: Final = " \t\r\n"
+_COMMENT_PATTERN: Final = re.compile(r"\{\{(-[ \t\r\n]+)?/\*.*?\*/([ \t\r\n]+-)?\}\}", re.DOTALL)
+_ACTION_END_PATTERN: Final = re.compile(r"([ \t\r\n]+-)?\}\}")
+_TOKEN_PATTERN: Final = re.compile(
     r"""
     (?P<space>[ \t\r\n]+)
     | (?P<text>"(?:[^"\\\n]|\\.)*" | `[^`]*`)
@@ -47,10 +47,10 @@ _TOKEN: Final = re.compile(
     """,
     re.VERBOSE,
 )
-_ESCAPE: Final = re.compile(
+_ESCAPE_SEQUENCE_PATTERN: Final = re.compile(
     r"\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|U([0-9a-fA-F]{8})|([0-7]{3})|(.))"
 )
-_ESCAPED: Final = dict(zip("abfnrtv\\'\"", "\a\b\f\n\r\t\v\\'\"", strict=True))
+_ESCAPE_REPLACEMENTS: Final = dict(zip("abfnrtv\\'\"", "\a\b\f\n\r\t\v\\'\"", strict=True))
 _CONSTANTS: Final[dict[str, object]] = {"true": True, "false": False, "nil": None}
 _KEYWORDS: Final = frozenset(("if", "with", "range", "else", "end", "break", "continue"))
 _DEFINITION_KEYWORDS: Final = frozenset(("define", "template", "block"))
@@ -177,19 +177,19 @@ def parse(text: str, functions: Collection[str]) -> Template:
         functions: Names of the functions that there are.
 
     Raises:
-        Fault: It is malformed.
+        TemplateError: It is malformed.
     """
     return _Parser(functions).template(text)
 
 
 class _Token(NamedTuple):
-    """A piece of an action: the name of its group in `_TOKEN`, and its text."""
+    """A piece of an action: the name of its group in `_TOKEN_PATTERN`, and its text."""
 
     kind: str
     text: str
 
 
-_PIPE: Final = _Token("mark", "|")
+_PIPE_TOKEN: Final = _Token("mark", "|")
 
 
 @dataclass(slots=True)
@@ -208,13 +208,13 @@ class _Parser:
     """Reads one template from the beginning to the end."""
 
     def __init__(self, functions: Collection[str]) -> None:
-        self._functions = functions
+        self._function_names = functions
         self._nodes: list[Node] = []
-        self._open: list[_OpenBlock] = []
+        self._open_blocks: list[_OpenBlock] = []
         self._variables = ["$"]
-        self._is_root = True  # whether `.` is what the template was given
+        self._is_dot_root = True  # whether `.` is what the template was given
         self._fields: dict[tuple[str, ...], int] = {}
-        self._called: set[str] = set()
+        self._called_functions: set[str] = set()
         self._tokens: list[_Token] = []
         self._at = 0
 
@@ -223,94 +223,98 @@ class _Parser:
             self._at = at
             if isinstance(piece, str):
                 if piece:
-                    self._content.append(piece)
+                    self._current_node_list.append(piece)
                 continue
             self._tokens = piece[::-1]
             try:
-                self._action()
+                self._parse_action()
             except TemplateError as fault:
                 raise TemplateError(fault.message, fault.hint, at) from None
-        if self._open:
-            block = self._open[-1].block
+        if self._open_blocks:
+            block = self._open_blocks[-1].block
             raise TemplateError(f"{block.word} is not closed", "add {{end}}", block.pipeline.at)
-        return Template(tuple(self._nodes), self._fields, frozenset(self._called), len(text))
+        return Template(
+            tuple(self._nodes), self._fields, frozenset(self._called_functions), len(text)
+        )
 
     @property
-    def _next(self) -> _Token:
+    def _next_token(self) -> _Token:
         """The next token of the action; one of no kind at its end."""
         return self._tokens[-1] if self._tokens else _Token("", "")
 
     @property
-    def _content(self) -> list[Node]:
-        return self._open[-1].nodes if self._open else self._nodes
+    def _current_node_list(self) -> list[Node]:
+        return self._open_blocks[-1].nodes if self._open_blocks else self._nodes
 
     # ---- actions -------------------------------------------------------------------------------
 
-    def _action(self) -> None:
-        word = self._next.text if self._next.kind == "word" else ""
+    def _parse_action(self) -> None:
+        word = self._next_token.text if self._next_token.kind == "word" else ""
         if word not in _KEYWORDS | _DEFINITION_KEYWORDS:
-            self._content.append(self._pipeline())
+            self._current_node_list.append(self._parse_pipeline())
         elif word in _DEFINITION_KEYWORDS:
             raise TemplateError(f"{word} is not supported", "write the text in its place")
         else:
             self._tokens.pop()
-            self._keyword(word)
+            self._parse_keyword(word)
         if self._tokens:
             self._raise_unexpected()
 
-    def _keyword(self, word: str) -> None:
+    def _parse_keyword(self, word: str) -> None:
         match word:
             case "end":
-                self._end()
+                self._end_block()
             case "else":
-                self._else()
+                self._parse_else()
             case "break" | "continue":
-                if not any(opened.block.word == "range" for opened in self._open):
+                if not any(open_block.block.word == "range" for open_block in self._open_blocks):
                     raise TemplateError(f"{word} is outside of a range")
-                self._content.append(Jump(word))
+                self._current_node_list.append(Jump(word))
             case _:
-                self._begin(word)
+                self._begin_block(word)
 
-    def _begin(self, word: str, *, is_chained: bool = False) -> None:
-        if len(self._open) >= DEPTH_MAX:
+    def _begin_block(self, word: str, *, is_chained: bool = False) -> None:
+        if len(self._open_blocks) >= DEPTH_MAX:
             raise TemplateError(f"blocks are nested more than {DEPTH_MAX} deep")
         variables = len(self._variables)
-        block = Block(word, self._pipeline(variables_max=2 if word == "range" else 1))
-        self._content.append(block)
-        self._open.append(_OpenBlock(block, block.then, variables, self._is_root, is_chained))
-        self._is_root = self._is_root and word == "if"
+        block = Block(word, self._parse_pipeline(variables_max=2 if word == "range" else 1))
+        self._current_node_list.append(block)
+        self._open_blocks.append(
+            _OpenBlock(block, block.then, variables, self._is_dot_root, is_chained)
+        )
+        self._is_dot_root = self._is_dot_root and word == "if"
 
-    def _else(self) -> None:
-        if not self._open or self._open[-1].has_else:
+    def _parse_else(self) -> None:
+        if not self._open_blocks or self._open_blocks[-1].has_else:
             raise TemplateError("else belongs to no if, with or range")
-        opened = self._open[-1]
-        opened.nodes, opened.has_else = opened.block.otherwise, True
-        self._is_root = opened.is_root
-        if self._next.text in ("if", "with"):
-            self._begin(self._tokens.pop().text, is_chained=True)
+        open_block = self._open_blocks[-1]
+        open_block.nodes, open_block.has_else = open_block.block.otherwise, True
+        self._is_dot_root = open_block.is_root
+        if self._next_token.text in ("if", "with"):
+            self._begin_block(self._tokens.pop().text, is_chained=True)
 
-    def _end(self) -> None:
-        if not self._open:
+    def _end_block(self) -> None:
+        if not self._open_blocks:
             raise TemplateError("end belongs to no if, with or range")
         while True:
-            opened = self._open.pop()
-            del self._variables[opened.variables :]
-            self._is_root = opened.is_root
-            if not opened.is_chained:
+            open_block = self._open_blocks.pop()
+            del self._variables[open_block.variables :]
+            self._is_dot_root = open_block.is_root
+            if not open_block.is_chained:
                 return
 
     # ---- values --------------------------------------------------------------------------------
 
-    def _pipeline(self, variables_max: int = 1, depth: int = 0) -> Pipeline:
+    def _parse_pipeline(self, variables_max: int = 1, depth: int = 0) -> Pipeline:
         """Read up to the end of the action, or up to a closing parenthesis, which stays."""
         if depth > DEPTH_MAX:
             raise TemplateError(f"parentheses are nested more than {DEPTH_MAX} deep")
         names, is_new = self._parse_declaration(variables_max)
         stages: list[Operand] = []
-        while not stages or self._next == _PIPE:
+        while not stages or self._next_token == _PIPE_TOKEN:
             if stages:
                 self._tokens.pop()
-            stages.append(self._stage(depth, is_first=not stages))
+            stages.append(self._parse_stage(depth, is_first=not stages))
         if is_new:
             self._variables += names
             if len(self._variables) > VARIABLES_MAX:
@@ -334,14 +338,14 @@ class _Parser:
             raise TemplateError(f"{len(names)} variables get one value")
         if not is_new:
             for name in names:
-                self._check_variable(name)
+                self._check_variable_declared(name)
         del self._tokens[ahead - 1 :]
         return tuple(names), is_new
 
-    def _stage(self, depth: int, *, is_first: bool) -> Operand:
+    def _parse_stage(self, depth: int, *, is_first: bool) -> Operand:
         operands = []
-        while self._tokens and self._next != _PIPE and self._next.kind != "close":
-            operands.append(self._operand(depth))
+        while self._tokens and self._next_token != _PIPE_TOKEN and self._next_token.kind != "close":
+            operands.append(self._parse_operand(depth))
         if not operands:
             self._raise_unexpected()
         first, *values = operands
@@ -351,10 +355,10 @@ class _Parser:
             raise TemplateError("nil alone is not a value", "compare something with it")
         if values or not is_first:
             hint = "functions come first, as in `eq A B`"
-            raise TemplateError(f"{_describe(first)} is not a function", hint)
+            raise TemplateError(f"{_describe_operand(first)} is not a function", hint)
         return first
 
-    def _operand(self, depth: int) -> Operand:
+    def _parse_operand(self, depth: int) -> Operand:
         kind, text = token = self._tokens.pop()
         match kind:
             case "text":
@@ -369,51 +373,51 @@ class _Parser:
             case "number":
                 return Literal(_parse_number(text))
             case "fields":
-                return self._dot(tuple(text[1:].split(".")))
+                return self._parse_dot_field(tuple(text[1:].split(".")))
             case "variable":
                 name, *path = text.split(".")
-                self._check_variable(name)
+                self._check_variable_declared(name)
                 if name == "$":
                     self._fields.setdefault(tuple(path), self._at)
                 return Variable(name, tuple(path))
             case "word":
-                return self._word(text)
+                return self._parse_identifier(text)
         if text == ".":
-            return self._dot(())
+            return self._parse_dot_field(())
         if text != "(":
             self._tokens.append(token)
             self._raise_unexpected()
-        pipeline = self._pipeline(depth=depth + 1)
+        pipeline = self._parse_pipeline(depth=depth + 1)
         if not self._tokens:
             raise TemplateError("a parenthesis is not closed")
         return Nested(pipeline, tuple(self._tokens.pop().text.split(".")[1:]))
 
-    def _dot(self, path: tuple[str, ...]) -> Dot:
-        if self._is_root:
+    def _parse_dot_field(self, path: tuple[str, ...]) -> Dot:
+        if self._is_dot_root:
             self._fields.setdefault(path, self._at)
         return Dot(path)
 
-    def _word(self, word: str) -> Operand:
+    def _parse_identifier(self, word: str) -> Operand:
         if word in _CONSTANTS:
             value = _CONSTANTS[word]
             assert value is None or isinstance(value, bool), word
             return Literal(value)
-        if word not in self._functions:
+        if word not in self._function_names:
             raise TemplateError(f"there is no function {word}")
-        self._called.add(word)
+        self._called_functions.add(word)
         return Call(word)
 
-    def _check_variable(self, name: str) -> None:
+    def _check_variable_declared(self, name: str) -> None:
         if name not in self._variables:
             raise TemplateError(f"there is no variable {name}")
 
     def _raise_unexpected(self) -> NoReturn:
         if not self._tokens:
             raise TemplateError("a value is missing")
-        raise TemplateError(f"{self._next.text} is not expected here")
+        raise TemplateError(f"{self._next_token.text} is not expected here")
 
 
-def _describe(operand: Operand) -> str:
+def _describe_operand(operand: Operand) -> str:
     match operand:
         case Literal(value=value):
             return f'"{value}"' if isinstance(value, str) else str(value)
@@ -434,30 +438,30 @@ def _split_actions(text: str) -> Iterator[tuple[int, str | list[_Token]]]:
     while True:
         begin = text.find("{{", at)
         piece = text[at:] if begin < 0 else text[at:begin]
-        piece = piece.lstrip(_SPACE) if is_trimmed else piece
+        piece = piece.lstrip(_WHITESPACE) if is_trimmed else piece
         if begin < 0:
             yield at, piece
             return
         inside = begin + 2
-        if text[inside : inside + 1] == "-" and text[inside + 1 : inside + 2] in tuple(_SPACE):
-            piece, inside = piece.rstrip(_SPACE), inside + 1
+        if text[inside : inside + 1] == "-" and text[inside + 1 : inside + 2] in tuple(_WHITESPACE):
+            piece, inside = piece.rstrip(_WHITESPACE), inside + 1
         yield at, piece
-        comment = _COMMENT.match(text, begin)
+        comment = _COMMENT_PATTERN.match(text, begin)
         if comment is not None:
             at, is_trimmed = comment.end(), comment[2] is not None
             continue
-        tokens, end = _action_tokens(text, begin, inside)
+        tokens, end = _tokenize_action(text, begin, inside)
         yield begin, tokens
         at, is_trimmed = end.end(), end[1] is not None
 
 
-def _action_tokens(text: str, begin: int, at: int) -> tuple[list[_Token], re.Match[str]]:
+def _tokenize_action(text: str, begin: int, at: int) -> tuple[list[_Token], re.Match[str]]:
     tokens: list[_Token] = []
     while True:
-        end = _END.match(text, at)
+        end = _ACTION_END_PATTERN.match(text, at)
         if end is not None:
             return tokens, end
-        match = _TOKEN.match(text, at)
+        match = _TOKEN_PATTERN.match(text, at)
         if match is None:
             if at >= len(text) or text.find("}}", at) < 0:
                 raise TemplateError("{{ is not closed", "add }}", begin)
@@ -482,15 +486,15 @@ def _parse_number(text: str) -> int:
 
 
 def _unquote(text: str) -> str:
-    def escaped(found: re.Match[str]) -> str:
-        small, middle, large, octal, one = found.groups()
-        if one is not None:
-            if one not in _ESCAPED:
-                raise TemplateError(f"\\{one} is not a valid escape")
-            return _ESCAPED[one]
-        code = int(octal, 8) if octal else int(small or middle or large, 16)
+    def unescape(found: re.Match[str]) -> str:
+        hex2, hex4, hex8, octal, character = found.groups()
+        if character is not None:
+            if character not in _ESCAPE_REPLACEMENTS:
+                raise TemplateError(f"\\{character} is not a valid escape")
+            return _ESCAPE_REPLACEMENTS[character]
+        code = int(octal, 8) if octal else int(hex2 or hex4 or hex8, 16)
         if code > 0x10FFFF or 0xD800 <= code < 0xE000:
             raise TemplateError(f"{found[0]} is not a valid character")
         return chr(code)
 
-    return _ESCAPE.sub(escaped, text[1:-1])
+    return _ESCAPE_SEQUENCE_PATTERN.sub(unescape, text[1:-1])

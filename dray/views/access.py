@@ -182,7 +182,7 @@ class Quota:
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """A user who uses the cluster.
+    """A user of the cluster.
 
     Attributes:
         name: Lower-case letters, digits, ".", "_", "-" and "@"; at most 63.

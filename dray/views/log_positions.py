@@ -11,7 +11,7 @@ from dray.views.streams import LogLine, LogPosition, LogQuery
 
 __all__ = ["LogPositions"]
 
-_ATTEMPTS_KEPT: Final = 2  # per task: as many as its node keeps logs of
+_ATTEMPTS_PER_TASK_MAX: Final = 2  # per task: as many as its node keeps logs of
 
 
 class LogPositions:
@@ -19,22 +19,22 @@ class LogPositions:
 
     def __init__(self, positions: Iterable[LogPosition] = ()) -> None:
         """Start from the positions of earlier streams."""
-        self._positions: dict[TaskId, dict[int, LogPosition]] = {}
+        self._positions_by_task: dict[TaskId, dict[int, LogPosition]] = {}
         for position in positions:
-            self._put(position)
+            self._store_position(position)
 
     def note(self, lines: Iterable[LogLine]) -> None:
         """Record lines that were read, in arrival order."""
         for line in lines:
-            before = self._positions.get(line.task_id, {}).get(line.attempt)
+            before = self._positions_by_task.get(line.task_id, {}).get(line.attempt)
             is_same = before is not None and before.unix_ns == line.unix_ns
             count = before.lines + 1 if before is not None and is_same else 1
-            self._put(LogPosition(line.task_id, line.attempt, line.unix_ns, count))
+            self._store_position(LogPosition(line.task_id, line.attempt, line.unix_ns, count))
 
-    def _put(self, position: LogPosition) -> None:
-        attempts = self._positions.setdefault(position.task_id, {})
+    def _store_position(self, position: LogPosition) -> None:
+        attempts = self._positions_by_task.setdefault(position.task_id, {})
         attempts[position.attempt] = position
-        if len(attempts) > _ATTEMPTS_KEPT:
+        if len(attempts) > _ATTEMPTS_PER_TASK_MAX:
             del attempts[min(attempts)]
 
     def rest_of(self, query: LogQuery, began_unix_s: float) -> LogQuery:
@@ -48,5 +48,7 @@ class LogPositions:
         since_s = query.since_unix_s
         if query.tail == 0:
             since_s = began_unix_s if since_s is None else max(since_s, began_unix_s)
-        read_to = tuple(position for task in self._positions.values() for position in task.values())
+        read_to = tuple(
+            position for task in self._positions_by_task.values() for position in task.values()
+        )
         return replace(query, tail=None, since_unix_s=since_s, read_to=read_to)

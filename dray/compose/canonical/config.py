@@ -23,7 +23,7 @@ from dray.compose.types import COMPLETED, FileSystem, LoadRequest, Position, Pro
 
 __all__ = ["Canonical", "ReadResult", "read_project"]
 
-_PLACEHOLDER_NAME: Final = "project"  # placeholder while the project's name is invalid
+_FALLBACK_PROJECT_NAME: Final = "project"  # placeholder while the project's name is invalid
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class Canonical:
             variable or inline; and the seccomp profiles that `security_opt` names.
         disabled: Names of services that no active profile enables.
         awaited: Services whose completion those disabled services depend on.
-        is_stack: Any service has a `deploy:`, be it enabled or not.
+        is_stack: Any service has a `deploy:`, even a disabled one.
         environment: The variables that were used, `.env` included.
         warnings: Unset variables and ignored entries.
         local_sources: Bind mount sources that were written relative to this host.
@@ -97,25 +97,25 @@ def read_project(request: LoadRequest, files: FileSystem) -> ReadResult:
     """
     session = Session(request, files)
     try:
-        canonical = _canonicalise(session)
+        canonical = _build_canonical_config(session)
     except Refused:
         canonical = None
-    without = session.without_env_file
-    if without is not None and without.is_needed:  # other problems may be consequences
+    fallback = session.without_env_file
+    if fallback is not None and fallback.is_needed:  # other problems may be consequences
         problems = Problems()
-        problems.add(without.mark, "", without.message)
+        problems.add(fallback.mark, "", fallback.message)
         return ReadResult(None, problems)
     return ReadResult(canonical, session.problems, session.redactor)
 
 
-def _canonicalise(session: Session) -> Canonical:
+def _build_canonical_config(session: Session) -> Canonical:
     request, problems = session.request, session.problems
     if not request.files:
         problems.add(None, "", "no file is given", "name one with -f")
         raise Refused
     directory = request.project_directory or posixpath.dirname(request.files[0])
-    environment = _environment(session, directory)
-    session.project_name = environment["COMPOSE_PROJECT_NAME"] = _project_name(
+    environment = _load_environment(session, directory)
+    session.project_name = environment["COMPOSE_PROJECT_NAME"] = _resolve_project_name(
         session, directory, environment
     )
     tree = load_tree(session, list(request.files), Scope(directory, environment))
@@ -127,7 +127,7 @@ def _canonicalise(session: Session) -> Canonical:
     services: Mapping[str, Map] = tree.get("services") or {}
     is_stack = any(service.get("deploy") is not None for service in services.values())
     # A variable may hold HOST:ADDRESS.
-    left_out = (
+    host_warnings = (
         list(_drop_hosts_without_address(services)) if is_stack and request.interpolate else []
     )
     config = shape(tree, problems, keep_templates=not request.interpolate)
@@ -142,12 +142,14 @@ def _canonicalise(session: Session) -> Canonical:
         _read_env_files(session, name, service, environment)
         _read_label_files(session, name, service)
     problems.settle(config)
-    warnings = [_unset_warning(name, mark) for name, mark in session.unset.items()]
-    warnings += [*session.env_warnings, *session.redactor.redact(left_out)]
-    if (without := session.without_env_file) is not None:
-        message = f"{without.message}; this file is skipped"
-        warnings.append(Problem(Position(*without.mark), "", message))
-    contents = _read_contents(session, config) | _seccomp_profiles(session, config, directory)
+    warnings = [_unset_variable_warning(name, mark) for name, mark in session.unset.items()]
+    warnings += [*session.env_warnings, *session.redactor.redact(host_warnings)]
+    if (fallback := session.without_env_file) is not None:
+        message = f"{fallback.message}; this file is skipped"
+        warnings.append(Problem(Position(*fallback.mark), "", message))
+    contents = _read_configs_and_secrets(session, config) | _read_seccomp_profiles(
+        session, config, directory
+    )
     return Canonical(
         config,
         tuple(session.used_files),
@@ -180,14 +182,14 @@ def _drop_hosts_without_address(services: Mapping[str, Map]) -> Iterator[Problem
             service["extra_hosts"] = kept
 
 
-def _unset_warning(name: str, mark: Mark | None) -> Problem:
+def _unset_variable_warning(name: str, mark: Mark | None) -> Problem:
     position = Position(*mark) if mark else None
     return Problem(
         position, name, "is not set: an empty text is used", "set it, or write $$ for a dollar sign"
     )
 
 
-def _environment(session: Session, directory: str) -> dict[str, str] | MalformedEnvFallback:
+def _load_environment(session: Session, directory: str) -> dict[str, str] | MalformedEnvFallback:
     """Return the variables: those of the request, and those that env files add."""
     request = session.request
     given = dict(request.environment)
@@ -197,7 +199,7 @@ def _environment(session: Session, directory: str) -> dict[str, str] | Malformed
     return session.with_default_env_file(given, default) if session.is_file(default) else given
 
 
-def _project_name(session: Session, directory: str, environment: Mapping[str, str]) -> str:
+def _resolve_project_name(session: Session, directory: str, environment: Mapping[str, str]) -> str:
     request, problems = session.request, session.problems
     given = request.project_name or environment.get("COMPOSE_PROJECT_NAME")
     if given:
@@ -209,23 +211,23 @@ def _project_name(session: Session, directory: str, environment: Mapping[str, st
                 "and a letter or digit first"
             )
             problems.add(None, "name", message, hint)
-            return nearest or _PLACEHOLDER_NAME
+            return nearest or _FALLBACK_PROJECT_NAME
         return given
-    named, mark = _name_in_files(session)
-    if named and request.interpolate:
+    declared, mark = _find_declared_project_name(session)
+    if declared and request.interpolate:
         try:
-            named = substitute(named, environment.get)
+            declared = substitute(declared, environment.get)
         except InterpolationError as error:
             problems.add(mark, ("name",), error.message, error.hint)
-            return _PLACEHOLDER_NAME
-    name = project_name_of(named or posixpath.basename(directory.rstrip("/")))
+            return _FALLBACK_PROJECT_NAME
+    name = project_name_of(declared or posixpath.basename(directory.rstrip("/")))
     if not name:
         problems.add(mark, "name", "the project has no name", "set one with --project-name")
-        return _PLACEHOLDER_NAME
+        return _FALLBACK_PROJECT_NAME
     return name
 
 
-def _name_in_files(session: Session) -> tuple[str, Mark | None]:
+def _find_declared_project_name(session: Session) -> tuple[str, Mark | None]:
     project_name, mark = "", None
     for path in session.request.files:
         for document in session.peek_documents(path, None, ""):
@@ -331,8 +333,8 @@ def _read_label_files(session: Session, name: str, service: Map) -> None:
         service.put("labels", merged, service.marks.get("labels"))
 
 
-def _seccomp_profiles(session: Session, config: Map, directory: str) -> dict[Keys, bytes]:
-    """Return the files that `security_opt: [seccomp=FILE]` names, of those that are there."""
+def _read_seccomp_profiles(session: Session, config: Map, directory: str) -> dict[Keys, bytes]:
+    """Return the files that `security_opt: [seccomp=FILE]` names, skipping missing ones."""
     profiles: dict[Keys, bytes] = {}
     for name, service in config["services"].items():
         for index, option in enumerate(service.get("security_opt") or ()):
@@ -343,7 +345,7 @@ def _seccomp_profiles(session: Session, config: Map, directory: str) -> dict[Key
     return profiles
 
 
-def _read_contents(session: Session, config: Map) -> dict[Keys, bytes]:
+def _read_configs_and_secrets(session: Session, config: Map) -> dict[Keys, bytes]:
     """Return the contents of configs and secrets, skipping missing or oversized files."""
     contents: dict[Keys, bytes] = {}
     for section in ("configs", "secrets"):

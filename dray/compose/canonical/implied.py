@@ -11,7 +11,7 @@ from dray.compose.parse.tree import Map, Seq, set_marks
 
 __all__ = ["normalise", "project_name_of"]
 
-_NAMESPACES: Final = ("network_mode", "ipc", "pid", "uts", "cgroup")
+_NAMESPACE_KEYS: Final = ("network_mode", "ipc", "pid", "uts", "cgroup")
 _SERVICE_PREFIX: Final = "service:"
 _NAMED_SECTIONS: Final = ("networks", "volumes", "configs", "secrets")
 
@@ -69,9 +69,9 @@ def _normalise_service(service: Map, environment: Mapping[str, str]) -> None:
         build.setdefault("context", ".")
         if build.get("dockerfile") is None and build.get("dockerfile_inline") is None:
             build["dockerfile"] = "Dockerfile"
-        _fill_variables(build, "args", environment, keep_unset=False)
-    _fill_variables(service, "environment", environment, keep_unset=True)
-    _imply_dependencies(service)
+        _fill_variables_from_environment(build, "args", environment, keep_unset=False)
+    _fill_variables_from_environment(service, "environment", environment, keep_unset=True)
+    _add_implicit_dependencies(service)
     for volume in service.get("volumes") or ():
         if isinstance(volume, Map) and isinstance(volume.get("target"), str):
             volume["target"] = posixpath.normpath(volume["target"] or ".")
@@ -81,11 +81,11 @@ def _normalise_service(service: Map, environment: Mapping[str, str]) -> None:
             hook.setdefault("image", image)
 
 
-def _fill_variables(
-    holder: Map, key: str, environment: Mapping[str, str], *, keep_unset: bool
+def _fill_variables_from_environment(
+    parent: Map, key: str, environment: Mapping[str, str], *, keep_unset: bool
 ) -> None:
     """Fill in variables that are listed without a value from the environment."""
-    values = holder.get(key)
+    values = parent.get(key)
     if isinstance(values, Map):
         for name in [name for name, value in values.items() if value is None]:
             if name in environment:
@@ -101,14 +101,14 @@ def _fill_variables(
                 elif not keep_unset:
                     continue
             kept.add(item, values.marks[index])
-        holder[key] = kept
+        parent[key] = kept
 
 
-def _imply_dependencies(service: Map) -> None:
+def _add_implicit_dependencies(service: Map) -> None:
     depends = service.get("depends_on")
     implied = Map(None) if depends is None else depends
 
-    def depend(name: str, key: str, restart: bool) -> None:
+    def add_dependency(name: str, key: str, restart: bool) -> None:
         if name not in implied:
             mark = service.mark_of(key)
             value: dict[str, Any] = {"condition": "service_started", "required": True}
@@ -116,13 +116,13 @@ def _imply_dependencies(service: Map) -> None:
 
     for link in service.get("links") or ():
         parts = link.split(":")
-        depend(parts[0] if len(parts) == 2 else link, "links", True)
-    for key in _NAMESPACES:
+        add_dependency(parts[0] if len(parts) == 2 else link, "links", True)
+    for key in _NAMESPACE_KEYS:
         value = service.get(key)
         if isinstance(value, str) and value.startswith(_SERVICE_PREFIX):
-            depend(value.removeprefix(_SERVICE_PREFIX), key, True)
+            add_dependency(value.removeprefix(_SERVICE_PREFIX), key, True)
     for source in service.get("volumes_from") or ():
         if not source.startswith("container:"):
-            depend(source.split(":")[0], "volumes_from", False)
+            add_dependency(source.split(":")[0], "volumes_from", False)
     if implied and depends is None:
         service.put("depends_on", implied, None)

@@ -21,8 +21,10 @@ from dray.compose.session import Session
 __all__ = ["expand_service_syntax", "expand_short_syntax", "fill_defaults"]
 
 PORTS_MAX: Final = 10_000  # ports of one service, with its ranges written out
-_PORT_VALUES: Final = 3  # values that a port of a range counts as: 65,535 ports fit a project
-_STARTED: Final = "service_started"
+_BUDGET_VALUES_PER_PORT: Final = (
+    3  # values that a port of a range counts as: 65,535 ports fit a project
+)
+_SERVICE_STARTED: Final = "service_started"
 
 
 def expand_short_syntax(session: Session, tree: Map) -> None:
@@ -48,24 +50,24 @@ def expand_short_syntax(session: Session, tree: Map) -> None:
 def expand_service_syntax(session: Session, service: Map, name: str) -> None:
     """Expand the short syntax of one service, in place."""
     path: Keys = ("services", name)
-    sink = session.problems if session.request.interpolate else Problems()
+    problems = session.problems if session.request.interpolate else Problems()
     _expand_build(service)
-    _to_list(service, "label_file", "dns")
+    _wrap_strings_in_lists(service, "label_file", "dns")
     _names_to_map(service, "networks")
     _names_to_map(service, "models")
     _expand_depends_on(service)
     _expand_env_files(service)
     _expand_gpus(service)
     for key in ("secrets", "configs"):
-        _expand_items(service, key, _file_mount, path, sink)
-    _expand_items(service, "devices", parse_device, path, sink)
-    _expand_items(service, "volumes", parse_volume, path, sink)
-    _expand_ports(session, service, path, sink)
+        _expand_string_items(service, key, _expand_file_mount, path, problems)
+    _expand_string_items(service, "devices", parse_device, path, problems)
+    _expand_string_items(service, "volumes", parse_volume, path, problems)
+    _expand_ports(session, service, path, problems)
     develop = service.get("develop")
     watches = develop.get("watch") if isinstance(develop, Map) else None
     for watch in watches if isinstance(watches, Seq) else ():
         if isinstance(watch, Map):
-            _to_list(watch, "ignore", "include")
+            _wrap_strings_in_lists(watch, "ignore", "include")
     if isinstance(service.get("extends"), str):
         mark = service.mark_of("extends")
         service.put("extends", set_marks({"service": service["extends"]}, mark), mark)
@@ -89,7 +91,7 @@ def _expand_build(service: Map) -> None:
     for key in ("provenance", "sbom"):
         if isinstance(build.get(key), bool):
             build[key] = scalar_text(build[key])
-    _expand_items(build, "secrets", _file_mount, (), Problems())
+    _expand_string_items(build, "secrets", _expand_file_mount, (), Problems())
     contexts = build.get("additional_contexts")
     if isinstance(contexts, Seq) and all(
         isinstance(item, str) and "=" in item for item in contexts
@@ -100,23 +102,23 @@ def _expand_build(service: Map) -> None:
         _pairs_to_map(build, "ssh")
 
 
-def _pairs_to_map(holder: Map, key: str) -> None:
-    items: Seq = holder[key]
+def _pairs_to_map(parent: Map, key: str) -> None:
+    items: Seq = parent[key]
     result = Map(items.mark)
     for index, item in enumerate(items):
         name, separator, value = item.partition("=")
         mark = items.mark_of(index)
         result.put(name, value if separator else None, mark, mark)
-    holder[key] = result
+    parent[key] = result
 
 
-def _to_list(holder: Map, *keys: str) -> None:
+def _wrap_strings_in_lists(parent: Map, *keys: str) -> None:
     for key in keys:
-        if isinstance(holder.get(key), str):
-            mark = holder.mark_of(key)
+        if isinstance(parent.get(key), str):
+            mark = parent.mark_of(key)
             items = Seq(mark)
-            items.add(holder[key], mark)
-            holder[key] = items
+            items.add(parent[key], mark)
+            parent[key] = items
 
 
 def _names_to_map(service: Map, key: str) -> None:
@@ -134,17 +136,19 @@ def _expand_depends_on(service: Map) -> None:
         result = Map(depends.mark)
         for index, name in enumerate(depends):
             mark = depends.mark_of(index)
-            result.put(name, set_marks({"condition": _STARTED, "required": True}, mark), mark, mark)
+            result.put(
+                name, set_marks({"condition": _SERVICE_STARTED, "required": True}, mark), mark, mark
+            )
         service["depends_on"] = result
     elif isinstance(depends, Map):
         for dependency in depends.values():
             if isinstance(dependency, Map):
-                dependency.setdefault("condition", _STARTED)
+                dependency.setdefault("condition", _SERVICE_STARTED)
                 dependency.setdefault("required", True)
 
 
 def _expand_env_files(service: Map) -> None:
-    _to_list(service, "env_file")
+    _wrap_strings_in_lists(service, "env_file")
     files = service.get("env_file")
     if not isinstance(files, Seq):
         return
@@ -161,19 +165,19 @@ def _expand_gpus(service: Map) -> None:
         service["gpus"] = set_marks([{"count": "all"}], mark)
 
 
-def _file_mount(source: str) -> dict[str, Any]:
+def _expand_file_mount(source: str) -> dict[str, Any]:
     return {"source": source}
 
 
-def _expand_items(
-    holder: Map,
+def _expand_string_items(
+    parent: Map,
     key: str,
     parse: Callable[[str], dict[str, Any]],
     path: Keys,
     problems: Problems,
 ) -> None:
     """Replace each string in a list with its parsed form."""
-    items = holder.get(key)
+    items = parent.get(key)
     if not isinstance(items, Seq):
         return
     for index, item in enumerate(items):
@@ -199,7 +203,7 @@ def _expand_ports(session: Session, service: Map, path: Keys, problems: Problems
             parsed = parse_ports(str(item))
             if len(result) + len(parsed) > PORTS_MAX:
                 raise ShortSyntaxError(f"the service has more than {PORTS_MAX:,} ports")
-            session.spend(_PORT_VALUES * (len(parsed) - 1), mark, (*path, "ports"))
+            session.spend(_BUDGET_VALUES_PER_PORT * (len(parsed) - 1), mark, (*path, "ports"))
             for port in parsed:
                 result.add(set_marks(port, mark or ports.mark), mark)
         except ShortSyntaxError as error:
@@ -251,7 +255,7 @@ def fill_defaults(tree: Map) -> None:
 
 
 def _reserved_devices(service: Map) -> list[Map]:
-    holder: Any = service
+    parent: Any = service
     for key in ("deploy", "resources", "reservations", "devices"):
-        holder = holder.get(key) if isinstance(holder, Map) else None
-    return holder or []
+        parent = parent.get(key) if isinstance(parent, Map) else None
+    return parent or []

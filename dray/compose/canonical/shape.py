@@ -26,12 +26,12 @@ _Converter: TypeAlias = Callable[[Any], Any]
 _OMIT: Final = object()
 
 
-class _BadValue(Exception):
+class _InvalidValueError(Exception):
     """A value cannot be converted to its canonical type; the message says why."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Context:
+class _ConversionContext:
     problems: Problems
     keep_templates: bool
 
@@ -47,81 +47,91 @@ def shape(tree: Map, problems: Problems, *, keep_templates: bool = False) -> Map
         problems: Collects values that cannot get their final type.
         keep_templates: Leave values with a variable in them as they are.
     """
-    result = _convert_record(tree, COMPOSE, (), _Context(problems, keep_templates))
+    result = _convert_record(tree, COMPOSE, (), _ConversionContext(problems, keep_templates))
     result.setdefault("services", Map(None))
     return result
 
 
 def _convert_value(
-    value: Any, kind: ValueType, path: Keys, mark: Mark | None, context: _Context
+    value: Any, value_type: ValueType, path: Keys, mark: Mark | None, context: _ConversionContext
 ) -> Any:
     """Return a value in canonical form, or `_OMIT`."""
-    converter = _CONVERTERS.get(kind.form)
+    converter = _CONVERTERS_BY_FORM.get(value_type.form)
     if converter is not None:
-        if value is None and kind.form not in _NULLABLE:
+        if value is None and value_type.form not in _NULLABLE_FORMS:
             return _OMIT
         try:
-            shaped = converter(value)
-        except (_BadValue, DrayError) as error:
+            converted = converter(value)
+        except (_InvalidValueError, DrayError) as error:
             if context.keep_templates and "$" in str(value):
                 return value
             hint = error.hint if isinstance(error, DrayError) else ""
             context.refuse(mark, path, error.args[0], hint)
             return _OMIT
-    elif kind.form == "unprinted" or value is None:
+    elif value_type.form == "unprinted" or value is None:
         return _OMIT
     elif isinstance(value, Map):
-        if kind.fields is not None:
-            return _convert_record(value, kind, path, context)
-        shaped = _convert_map(value, kind, path, context)
+        if value_type.fields is not None:
+            return _convert_record(value, value_type, path, context)
+        converted = _convert_map(value, value_type, path, context)
     elif isinstance(value, Seq):
-        shaped = _convert_list(value, kind, path, context)
+        converted = _convert_list(value, value_type, path, context)
     else:
-        shaped = value
-    if not kind.keep and (shaped is _OMIT or not shaped or (kind.form, shaped) == ("bytes", "0")):
+        converted = value
+    if not value_type.keep and (
+        converted is _OMIT or not converted or (value_type.form, converted) == ("bytes", "0")
+    ):
         return _OMIT
-    return shaped
+    return converted
 
 
-def _convert_record(value: Map, kind: ValueType, path: Keys, context: _Context) -> Map:
-    assert kind.fields is not None
+def _convert_record(
+    value: Map, value_type: ValueType, path: Keys, context: _ConversionContext
+) -> Map:
+    assert value_type.fields is not None
     result = Map(value.mark)
     for key in sorted(value):
-        field = kind.fields.get(key)
+        field = value_type.fields.get(key)
         if field is None:
             if key.startswith("x-"):
                 result.take(key, value)
             continue
-        shaped = _convert_value(value[key], field, (*path, key), value.mark_of(key), context)
-        if shaped is not _OMIT:
-            name = key.capitalize() if kind.form == "capitals" else key
-            result.put(name, shaped, value.marks.get(key), value.key_marks.get(key))
-    for key in kind.always:
+        converted = _convert_value(value[key], field, (*path, key), value.mark_of(key), context)
+        if converted is not _OMIT:
+            name = key.capitalize() if value_type.form == "capitals" else key
+            result.put(name, converted, value.marks.get(key), value.key_marks.get(key))
+    for key in value_type.always:
         if key not in result:
-            inner = kind.fields[key]
-            is_null = "null" in inner.scalars
-            result[key] = None if is_null else _convert_record(Map(None), inner, (), context)
+            child = value_type.fields[key]
+            is_null = "null" in child.scalars
+            result[key] = None if is_null else _convert_record(Map(None), child, (), context)
     return result
 
 
-def _convert_map(value: Map, kind: ValueType, path: Keys, context: _Context) -> Map:
-    assert kind.values is not None
+def _convert_map(value: Map, value_type: ValueType, path: Keys, context: _ConversionContext) -> Map:
+    assert value_type.values is not None
     result = Map(value.mark)
     for key in sorted(value):
-        inner = value[key]
-        shaped = _convert_value(inner, kind.values, (*path, key), value.mark_of(key), context)
-        if shaped is _OMIT:
-            shaped = None
-        result.put(key, shaped, value.marks.get(key), value.key_marks.get(key))
+        child = value[key]
+        converted = _convert_value(
+            child, value_type.values, (*path, key), value.mark_of(key), context
+        )
+        if converted is _OMIT:
+            converted = None
+        result.put(key, converted, value.marks.get(key), value.key_marks.get(key))
     return result
 
 
-def _convert_list(value: Seq, kind: ValueType, path: Keys, context: _Context) -> Seq:
-    assert kind.items is not None
+def _convert_list(
+    value: Seq, value_type: ValueType, path: Keys, context: _ConversionContext
+) -> Seq:
+    assert value_type.items is not None
     result = Seq(value.mark)
-    for index, inner in enumerate(value):
-        shaped = _convert_value(inner, kind.items, (*path, index), value.mark_of(index), context)
-        result.add("" if shaped is _OMIT else shaped, value.marks[index])
+    for index, child in enumerate(value):
+        converted = _convert_value(
+            child, value_type.items, (*path, index), value.mark_of(index), context
+        )
+        result.add("" if converted is _OMIT else converted, value.marks[index])
     return result
 
 
@@ -137,7 +147,7 @@ def _to_bool(value: Any) -> bool:
         return value
     flag = boolean_of(value) if isinstance(value, str) else None
     if flag is None:
-        raise _BadValue(f"{scalar_text(value)!r} is not true or false")
+        raise _InvalidValueError(f"{scalar_text(value)!r} is not true or false")
     return flag
 
 
@@ -150,20 +160,20 @@ def _to_integer(value: Any) -> int:
     if isinstance(number, float) and number.is_integer():
         number = int(number)
     if isinstance(number, bool) or not isinstance(number, int):
-        raise _BadValue(f"{scalar_text(value)!r} is not a whole number")
+        raise _InvalidValueError(f"{scalar_text(value)!r} is not a whole number")
     if not -(2**63) <= number < 2**63:
-        raise _BadValue(f"{number} is outside -2^63 to 2^63-1")
+        raise _InvalidValueError(f"{number} is outside -2^63 to 2^63-1")
     return number
 
 
-def _to_count(value: Any) -> int:
+def _to_non_negative_integer(value: Any) -> int:
     number = _to_integer(value)
     if number < 0:
-        raise _BadValue(f"must be 0 or more, not {number}")
+        raise _InvalidValueError(f"must be 0 or more, not {number}")
     return number
 
 
-def _device_count(value: Any) -> int:
+def _to_device_count(value: Any) -> int:
     if isinstance(value, str) and value.lower() == "all":
         return -1
     return _to_integer(value)
@@ -172,7 +182,7 @@ def _device_count(value: Any) -> int:
 def _to_float(value: Any) -> float | int:
     number = float_of(value) if isinstance(value, str) else value
     if isinstance(number, bool) or not isinstance(number, int | float):
-        raise _BadValue(f"{scalar_text(value)!r} is not a number")
+        raise _InvalidValueError(f"{scalar_text(value)!r} is not a number")
     return _shortest_float32(float(number))
 
 
@@ -181,7 +191,7 @@ def _shortest_float32(number: float) -> float | int:
     try:
         packed = struct.pack("<f", number)
     except OverflowError:
-        raise _BadValue(f"{number} is too large") from None
+        raise _InvalidValueError(f"{number} is too large") from None
     for digits in range(1, 10):
         short = float(f"{number:.{digits}g}")
         if struct.pack("<f", short) == packed:
@@ -189,7 +199,7 @@ def _shortest_float32(number: float) -> float | int:
     return number
 
 
-def _to_size(value: Any) -> str:
+def _to_byte_count_string(value: Any) -> str:
     if isinstance(value, str) and value[:1] == "-" and value[1:].isdecimal():
         value = int(value)
     if isinstance(value, float) and value.is_integer():
@@ -209,19 +219,19 @@ def duration_text(duration_ns: int) -> str:
         for unit, unit_ns in (("ms", 1_000_000), ("µs", 1_000), ("ns", 1)):
             if duration_ns >= unit_ns:
                 whole, rest = divmod(duration_ns, unit_ns)
-                return f"{_decimal(whole, rest, unit_ns)}{unit}"
+                return f"{_format_decimal(whole, rest, unit_ns)}{unit}"
         return "0s"
     minutes, rest_ns = divmod(duration_ns, 60_000_000_000)
     seconds, fraction_ns = divmod(rest_ns, 1_000_000_000)
-    text = f"{_decimal(seconds, fraction_ns, 1_000_000_000)}s"
+    text = f"{_format_decimal(seconds, fraction_ns, 1_000_000_000)}s"
     hours, minutes = divmod(minutes, 60)
     if hours:
         return f"{hours}h{minutes}m{text}"
     return f"{minutes}m{text}" if minutes else text
 
 
-def _decimal(whole: int, rest: int, one: int) -> str:
-    digits = len(str(one)) - 1
+def _format_decimal(whole: int, rest: int, unit: int) -> str:
+    digits = len(str(unit)) - 1
     return f"{whole}.{rest:0{digits}}".rstrip("0").rstrip(".") if rest else str(whole)
 
 
@@ -230,7 +240,7 @@ def _to_file_mode(value: Any) -> str:
         try:
             number = int(value, 8)
         except ValueError:
-            raise _BadValue(f"{value!r} is not a mode in octal digits") from None
+            raise _InvalidValueError(f"{value!r} is not a mode in octal digits") from None
     else:
         number = _to_integer(value)
     return f"0{number:o}"
@@ -249,7 +259,7 @@ def _to_ulimit(value: Any) -> Any:
 # ---- lists and mappings of strings ---------------------------------------------------------------
 
 
-def _string_list(value: Any) -> Seq:
+def _to_string_list(value: Any) -> Seq:
     if isinstance(value, Seq):
         return value
     result = Seq(None)
@@ -265,11 +275,11 @@ def _to_command(value: Any) -> Any:
         for word in split_command(scalar_text(value)):
             result.add(word, None)
     except ShortSyntaxError as error:
-        raise _BadValue(str(error)) from None
+        raise _InvalidValueError(str(error)) from None
     return result
 
 
-def _healthcheck_test(value: Any) -> Seq:
+def _to_healthcheck_test(value: Any) -> Seq:
     if isinstance(value, Seq):
         return value
     result = Seq(None)
@@ -283,20 +293,20 @@ def _to_mapping(value: Any, unset: str | None, *, strict: bool = False) -> Map:
     result = Map(getattr(value, "mark", None))
     if isinstance(value, Map):
         for key in sorted(value):
-            inner = value[key]
-            text = unset if inner is None else scalar_text(inner)
+            child = value[key]
+            text = unset if child is None else scalar_text(child)
             result.put(key, text, value.marks.get(key), value.key_marks.get(key))
         return result
     for index, item in enumerate(value):
         key, separator, text = scalar_text(item).partition("=")
         if strict and key[-1:].isspace():
-            raise _BadValue(f"variable {key!r} ends with a space")
+            raise _InvalidValueError(f"variable {key!r} ends with a space")
         mark = value.marks[index]
         result.put(key, text if separator else unset, mark, mark)
     return result
 
 
-def _to_variables(value: Any) -> Map:
+def _to_variable_map(value: Any) -> Map:
     return _to_mapping(value, None, strict=True)
 
 
@@ -304,12 +314,12 @@ def _to_string_map(value: Any) -> Map:
     return _to_mapping(value, "")
 
 
-def _to_list_map(value: Map) -> Map:
+def _to_map_of_lists(value: Map) -> Map:
     result = Map(value.mark)
     for key in sorted(value):
-        inner = value[key]
+        child = value[key]
         items = Seq(value.marks.get(key))
-        for item in inner if isinstance(inner, Seq) else [inner]:
+        for item in child if isinstance(child, Seq) else [child]:
             items.add(scalar_text(item), value.marks.get(key))
         result.put(key, items, value.marks.get(key), value.key_marks.get(key))
     return result
@@ -327,12 +337,12 @@ def _to_extra_hosts(value: Any) -> Seq:
             separator = "=" if "=" in item else ":"
             host, has_separator, rest = item.partition(separator)
             if not has_separator:
-                raise _BadValue(f"{item!r} has no address")
+                raise _InvalidValueError(f"{item!r} has no address")
             hosts += [(host, address, value.mark_of(index)) for address in rest.split(",")]
     result = Seq(getattr(value, "mark", None))
     for host, address, mark in sorted(hosts, key=lambda entry: entry[:2]):
         if not host or ":" in host or "=" in host:
-            raise _BadValue(f"{host!r} is not a valid host name")
+            raise _InvalidValueError(f"{host!r} is not a valid host name")
         is_bracketed = len(address) > 2 and address[0] == "[" and address[-1] == "]"
         result.add(f"{host}={address[1:-1] if is_bracketed else address}", mark)
     return result
@@ -342,41 +352,41 @@ def _to_ssh_keys(value: Any) -> Seq:
     result = Seq(getattr(value, "mark", None))
     for key, path in _to_mapping(value, "").items():
         if not path and key != "default":
-            raise _BadValue(f"{key!r} has no key file: write {key}=PATH")
+            raise _InvalidValueError(f"{key!r} has no key file: write {key}=PATH")
         result.add(f"{key}={path}" if path else key, None)
     return result
 
 
-_NULLABLE: Final = frozenset({"command"})
-_CONVERTERS: Final[Mapping[str, _Converter]] = {
-    "bytes": _to_size,
+_NULLABLE_FORMS: Final = frozenset({"command"})
+_CONVERTERS_BY_FORM: Final[Mapping[str, _Converter]] = {
+    "bytes": _to_byte_count_string,
     "command": _to_command,
-    "count": _to_count,
-    "device count": _device_count,
+    "count": _to_non_negative_integer,
+    "device count": _to_device_count,
     "duration": _to_duration,
     "flag": _to_bool,
     "float": _to_float,
     "hosts": _to_extra_hosts,
     "integer": _to_integer,
     "labels": _to_string_map,
-    "lists": _to_list_map,
+    "lists": _to_map_of_lists,
     "mode": _to_file_mode,
     "opt out": _false_or_omit,
     "options": _to_string_map,
     "pairs": _to_string_map,
     "ssh": _to_ssh_keys,
-    "test": _healthcheck_test,
+    "test": _to_healthcheck_test,
     "text": _to_string,
-    "texts": _string_list,
+    "texts": _to_string_list,
     "ulimit": _to_ulimit,
-    "variables": _to_variables,
+    "variables": _to_variable_map,
 }
 
 
 # ---- views ---------------------------------------------------------------------------------------
 
 _PRINTED_EXTENSIONS: Final = ("x-dray", "x-ports")  # what dray reads is part of what is printed
-_UNPRINTED_SECTION: Final = "models"  # Docker Compose's JSON leaves it out
+_SECTION_OMITTED_FROM_JSON: Final = "models"  # Docker Compose's JSON leaves it out
 
 
 def json_view(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -387,32 +397,32 @@ def json_view(config: Mapping[str, Any]) -> dict[str, Any]:
     return {
         key: value if key.startswith("x-") else _without_extensions(value, (key,))
         for key, value in config.items()
-        if key != _UNPRINTED_SECTION
+        if key != _SECTION_OMITTED_FROM_JSON
     }
 
 
 def _without_extensions(value: Any, path: tuple[str, ...]) -> Any:
     if isinstance(value, Mapping):
-        is_chosen = _has_user_keys(path)
+        has_user_keys = _has_user_defined_keys(path)
         return {
-            key: _without_extensions(inner, (*path, key))
-            for key, inner in value.items()
-            if is_chosen or not key.startswith("x-") or key in _PRINTED_EXTENSIONS
+            key: _without_extensions(child, (*path, key))
+            for key, child in value.items()
+            if has_user_keys or not key.startswith("x-") or key in _PRINTED_EXTENSIONS
         }
     if isinstance(value, list):
-        return [_without_extensions(inner, (*path, "")) for inner in value]
+        return [_without_extensions(child, (*path, "")) for child in value]
     return value
 
 
-def _has_user_keys(path: tuple[str, ...]) -> bool:
+def _has_user_defined_keys(path: tuple[str, ...]) -> bool:
     """Return whether the mapping at a path has user-defined keys."""
-    kind: ValueType | None = COMPOSE
+    value_type: ValueType | None = COMPOSE
     for key in path:
-        if kind is None:
+        if value_type is None:
             return True
-        fields = kind.fields or {}
-        kind = kind.items if key == "" else fields.get(key, kind.values)
-    return kind is None or kind.fields is None
+        fields = value_type.fields or {}
+        value_type = value_type.items if key == "" else fields.get(key, value_type.values)
+    return value_type is None or value_type.fields is None
 
 
 def yaml_view(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -422,20 +432,20 @@ def yaml_view(config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _omit_unset(value: Any, path: tuple[str, ...]) -> Any:
-    if isinstance(value, Mapping) and _has_user_keys(path):
-        return {key: _omit_unset(inner, (*path, key)) for key, inner in value.items()}
+    if isinstance(value, Mapping) and _has_user_defined_keys(path):
+        return {key: _omit_unset(child, (*path, key)) for key, child in value.items()}
     if isinstance(value, Mapping):
         result = {}
-        for key, inner in value.items():
-            if key in ("command", "entrypoint") and inner is None:
+        for key, child in value.items():
+            if key in ("command", "entrypoint") and child is None:
                 continue
-            if key in ("ipam", "resources", "placement") and inner == {}:
+            if key in ("ipam", "resources", "placement") and child == {}:
                 continue
-            if key == "exec" and inner == {"command": None}:
+            if key == "exec" and child == {"command": None}:
                 continue
             name = key.lower() if key in ("Path", "Rate", "Weight") else key
-            result[name] = _omit_unset(inner, (*path, key))
+            result[name] = _omit_unset(child, (*path, key))
         return result
     if isinstance(value, list):
-        return [_omit_unset(inner, (*path, "")) for inner in value]
+        return [_omit_unset(child, (*path, "")) for child in value]
     return value

@@ -19,10 +19,10 @@ __all__ = [
 ]
 
 PORT_MAX: Final = 65_535
-_PORT_RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", re.ASCII)
+_PORT_RANGE_PATTERN = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", re.ASCII)
 _PROTOCOLS: Final = ("tcp", "udp", "sctp")
-_PROPAGATIONS: Final = ("rprivate", "private", "rshared", "shared", "rslave", "slave")
-_DRIVE = re.compile(r"[a-zA-Z]:")
+_BIND_PROPAGATION_MODES: Final = ("rprivate", "private", "rshared", "shared", "rslave", "slave")
+_WINDOWS_DRIVE_PATTERN = re.compile(r"[a-zA-Z]:")
 
 
 class ShortSyntaxError(Exception):
@@ -38,14 +38,14 @@ def is_address(text: str) -> bool:
     return "%" not in text
 
 
-def _parse_port_range(text: str, what: str, spec: str) -> tuple[int, int]:
-    match = _PORT_RANGE.fullmatch(text)
+def _parse_port_range(text: str, role: str, spec: str) -> tuple[int, int]:
+    match = _PORT_RANGE_PATTERN.fullmatch(text)
     if match is None:
-        raise ShortSyntaxError(f"{spec!r} has no valid {what} port: {text!r}")
+        raise ShortSyntaxError(f"{spec!r} has no valid {role} port: {text!r}")
     first, last = int(match[1]), int(match[2] or match[1])
     if last > PORT_MAX or first > last:
         raise ShortSyntaxError(
-            f"{spec!r} has no valid {what} port: {text!r} is not within 0 to {PORT_MAX}"
+            f"{spec!r} has no valid {role} port: {text!r} is not within 0 to {PORT_MAX}"
         )
     return first, last
 
@@ -56,7 +56,7 @@ def parse_ports(spec: str) -> list[dict[str, Any]]:
     Both ports may be ranges.
 
     Raises:
-        BadShort: It cannot be read.
+        ShortSyntaxError: The syntax is invalid.
     """
     rest, _, target_text = spec.rpartition(":")
     address, _, published_text = rest.rpartition(":")
@@ -68,7 +68,7 @@ def parse_ports(spec: str) -> list[dict[str, Any]]:
         raise ShortSyntaxError(
             f"{spec!r} has the protocol {protocol!r}; valid are tcp, udp and sctp"
         )
-    address = _bare_address(address, spec)
+    address = _parse_host_ip(address, spec)
     first, last = _parse_port_range(target_text, "container", spec)
     if not first:
         raise ShortSyntaxError(f"{spec!r} has no valid container port: 0")
@@ -90,7 +90,7 @@ def parse_ports(spec: str) -> list[dict[str, Any]]:
     return sorted(ports, key=lambda port: f"{port['target']}/{protocol}")
 
 
-def _bare_address(address: str, spec: str) -> str:
+def _parse_host_ip(address: str, spec: str) -> str:
     if not address:
         return ""
     is_bracketed = address.startswith("[") and address.endswith("]")
@@ -106,7 +106,7 @@ def parse_volume(spec: str) -> dict[str, Any]:
     """Return the mount that `[SOURCE:]TARGET[:OPTIONS]` stands for.
 
     Raises:
-        BadShort: It cannot be read.
+        ShortSyntaxError: The syntax is invalid.
     """
     if not spec:
         raise ShortSyntaxError("is an empty volume")
@@ -129,14 +129,14 @@ def parse_volume(spec: str) -> dict[str, Any]:
             mount["read_only"] = option == "ro"
         elif option == "nocopy":
             volume["nocopy"] = True
-        elif option in _PROPAGATIONS:
+        elif option in _BIND_PROPAGATION_MODES:
             bind["propagation"] = option
         elif option in ("z", "Z"):
             bind["selinux"] = option
     if not mount.get("read_only"):
         mount.pop("read_only", None)
     mount["target"] = posixpath.normpath(mount["target"])
-    if _is_path(mount.get("source", "")):
+    if _is_host_path(mount.get("source", "")):
         mount |= {"type": "bind", "bind": bind | {"create_host_path": True}}
         return mount | ({"volume": volume} if volume else {})
     mount |= {"type": "volume", "volume": volume}
@@ -161,20 +161,20 @@ def _split_at_colons(spec: str) -> list[str]:
     return sections
 
 
-def _is_path(source: str) -> bool:
+def _is_host_path(source: str) -> bool:
     return (source != "" and source[0] in "./~") or is_windows_path(source)
 
 
 def is_windows_path(text: str) -> bool:
     r"""Return whether a text is a Windows path: `C:…` or `\\…`."""
-    return text.startswith("\\\\") or _DRIVE.match(text) is not None
+    return text.startswith("\\\\") or _WINDOWS_DRIVE_PATTERN.match(text) is not None
 
 
 def parse_device(spec: str) -> dict[str, Any]:
     """Return the device that `SOURCE[:TARGET[:PERMISSIONS]]` stands for.
 
     Raises:
-        BadShort: It cannot be read.
+        ShortSyntaxError: The syntax is invalid.
     """
     parts = spec.split(":")
     if len(parts) > 3:
@@ -194,26 +194,26 @@ def seccomp_file(option: str) -> str | None:
 def split_command(line: str) -> list[str]:
     """Split a command string into arguments, as Docker Compose does.
 
-    Quotes and backslashes work as in a shell; what stands behind an unquoted `;`, `&`, `|`, `<` or
-    `>` is no part of the command.
+    Quotes and backslashes work as in a shell; everything after an unquoted `;`, `&`, `|`, `<` or
+    `>` is dropped.
 
     Raises:
-        BadShort: A quote or a parenthesis does not end.
+        ShortSyntaxError: A quote or a parenthesis is not closed.
     """
     words: list[str] = []
     word: list[str] = []
     has_word = is_escaped = False
-    inside = ""  # the quote, "`" or ")" that ends where we are
+    closer = ""  # the quote, "`" or ")" that closes the current section
     for character in line:
         if is_escaped:
             is_escaped = False
-            word.append("\\" + character if inside in ("`", ")") else character)
+            word.append("\\" + character if closer in ("`", ")") else character)
             has_word = True
-        elif character == "\\" and inside != "'":
+        elif character == "\\" and closer != "'":
             is_escaped = True
-        elif inside:
-            if character == inside:
-                inside = ""
+        elif closer:
+            if character == closer:
+                closer = ""
                 has_word = True
                 if character in "\"'":
                     continue
@@ -223,7 +223,7 @@ def split_command(line: str) -> list[str]:
                 words.append("".join(word))
             word, has_word = [], False
         elif character in "\"'":
-            inside = character
+            closer = character
         elif character in ";&|<>":
             if character == ">" and word and all(digit in "0123456789" for digit in word):
                 has_word = False
@@ -231,10 +231,10 @@ def split_command(line: str) -> list[str]:
         elif character == "(" and not (word and word[-1] == "$"):
             raise ShortSyntaxError(f"{_truncate(line)!r} has an unquoted parenthesis")
         else:
-            inside = {"`": "`", "(": ")", ")": ")"}.get(character, "")
+            closer = {"`": "`", "(": ")", ")": ")"}.get(character, "")
             word.append(character)
             has_word = True
-    if inside or is_escaped:
+    if closer or is_escaped:
         raise ShortSyntaxError(
             f"{_truncate(line)!r} has an unclosed quote or bracket, or ends with a backslash"
         )

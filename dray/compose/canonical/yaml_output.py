@@ -12,11 +12,11 @@ from dray.compose.parse.scalars import resolve
 
 __all__ = ["escape_dollars", "yaml_text"]
 
-_Dumper: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
-_WIDTH = 4096  # characters: no value is folded
+_BaseDumper: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
+_LINE_WIDTH_MAX = 4096  # characters: no value is folded
 
 
-class _ComposeDumper(_Dumper):  # type: ignore[misc]
+class _ComposeDumper(_BaseDumper):  # type: ignore[misc]
     """A dumper that also quotes strings that Compose would read as another type."""
 
     def ignore_aliases(self, data: object) -> bool:
@@ -40,9 +40,9 @@ def yaml_text(config: Mapping[str, Any], *, escape: bool = True) -> str:
         escape: Whether dollar signs are doubled, so that nothing is replaced when it is read.
     """
     view = yaml_view(config)
-    shown = escape_dollars(view) if escape else view
+    output = escape_dollars(view) if escape else view
     text: str = yaml.dump(
-        shown, Dumper=_ComposeDumper, sort_keys=False, allow_unicode=True, width=_WIDTH
+        output, Dumper=_ComposeDumper, sort_keys=False, allow_unicode=True, width=_LINE_WIDTH_MAX
     )
     return text
 

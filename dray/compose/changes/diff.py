@@ -29,8 +29,8 @@ from dray.units import format_bytes, format_cpus, format_duration
 
 __all__ = ["Change", "Effect", "ProjectDiff", "ServiceDiff", "compose_path_of", "diff_projects"]
 
-_SHOWN_LENGTH_MAX: Final = 60  # characters of a value in a change
-_CONTEXT_LENGTH: Final = 20  # characters before the first difference of long values
+_DISPLAYED_VALUE_LENGTH_MAX: Final = 60  # characters of a value in a change
+_DIFF_CONTEXT_CHARACTERS: Final = 20  # characters before the first difference of long values
 
 
 class Effect(enum.Enum):
@@ -91,12 +91,12 @@ class ProjectDiff:
 
 
 # Model fields whose Compose key is another one: by path within a service, longest first.
-_ITEM_COMPOSE_KEYS: Final = {
+_COMPOSE_KEYS_BY_ITEM_FIELD: Final = {
     "gateway_priority": "gw_priority",
     "kind": "type",
     "published_end": "published",
 }
-_COMPOSE_PATHS: Final = {
+_COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "task.container.image.reference": "image",
     "task.container.image": "",
     "task.container.security.pid_mode": "pid",
@@ -171,28 +171,28 @@ def diff_projects(before: ProjectSpec | None, after: ProjectSpec) -> ProjectDiff
     A service is also replaced when a network, volume, config or secret that it uses changes in a
     way that requires it: containers keep what they mounted at start.
     """
-    known = {service.name: service for service in before.services} if before else {}
-    wanted = {service.name: service for service in after.services}
-    by_entry = _changes_by_entry(before, after) if before is not None else {}
+    old_services = {service.name: service for service in before.services} if before else {}
+    new_services = {service.name: service for service in after.services}
+    by_resource = _changes_by_resource(before, after) if before is not None else {}
     services: list[ServiceDiff] = []
-    for name in sorted({*known, *wanted}):
-        old, new = known.get(name), wanted.get(name)
+    for name in sorted({*old_services, *new_services}):
+        old, new = old_services.get(name), new_services.get(name)
         if old is None:
             services.append(ServiceDiff(name, Effect.CREATED))
         elif new is None:
             services.append(ServiceDiff(name, Effect.REMOVED))
         else:
-            diff = _service_diff(old, new, _replacing_resource_changes(by_entry, new))
+            diff = _service_diff(old, new, _resource_changes_that_replace_tasks(by_resource, new))
             services += [diff] if diff is not None else []
-    changes = _project_changes(before, after) if before is not None else []
-    changes += [change for listed in by_entry.values() for _, change in listed]
+    changes = _project_setting_changes(before, after) if before is not None else []
+    changes += [change for listed in by_resource.values() for _, change in listed]
     return ProjectDiff(tuple(services), tuple(changes))
 
 
 def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> ServiceDiff | None:
     prefix = f"services.{new.name}"
     replacing, updating = list(used), list[Change]()
-    if (change := _pin_change(old, new)) is not None:
+    if (change := _image_digest_change(old, new)) is not None:
         (updating if new.has_pin_of(old) else replacing).append(change)
     if old.image_pin != new.image_pin:
         old = dataclasses.replace(old, image_pin=new.image_pin)
@@ -200,13 +200,13 @@ def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> Ser
         shown = dataclasses.replace(change, path=f"{prefix}.{change.path}".rstrip("."))
         (replacing if _replaces_tasks(f"services.{field}") else updating).append(shown)
     if replacing:
-        return ServiceDiff(new.name, Effect.REPLACED, _deduplicate([*replacing, *updating]))
+        return ServiceDiff(new.name, Effect.REPLACED, _deduplicate_by_path([*replacing, *updating]))
     if updating:
-        return ServiceDiff(new.name, Effect.UPDATED, _deduplicate(updating))
+        return ServiceDiff(new.name, Effect.UPDATED, _deduplicate_by_path(updating))
     return None
 
 
-def _pin_change(old: ServiceSpec, new: ServiceSpec) -> Change | None:
+def _image_digest_change(old: ServiceSpec, new: ServiceSpec) -> Change | None:
     """Return the change of the pinned digest; None: there is none, or a new tag explains it."""
     before, after = (spec.image_pin.digest if spec.image_pin else "" for spec in (old, new))
     if before == after or old.task.container.image.reference != new.task.container.image.reference:
@@ -219,7 +219,7 @@ def _replaces_tasks(field: str) -> bool:
     return row_of(field).consequence in (Consequence.NEW_TASK, Consequence.REFUSED)
 
 
-def _deduplicate(changes: list[Change]) -> tuple[Change, ...]:
+def _deduplicate_by_path(changes: list[Change]) -> tuple[Change, ...]:
     """Return changes by path, each path once: two fields can stand for one key."""
     by_path: dict[str, Change] = {}
     for change in changes:
@@ -227,31 +227,31 @@ def _deduplicate(changes: list[Change]) -> tuple[Change, ...]:
     return tuple(by_path.values())
 
 
-def _replacing_resource_changes(
-    by_entry: dict[str, list[tuple[str, Change]]], service: ServiceSpec
+def _resource_changes_that_replace_tasks(
+    by_resource: dict[str, list[tuple[str, Change]]], service: ServiceSpec
 ) -> list[Change]:
     """Return changes of what a service's containers use that replace them."""
     container = service.task.container
     volumes = {m.source for m in container.mounts if m.kind is MountKind.VOLUME}
     used = [
         *(f"networks.{attachment.network}" for attachment in service.task.networks),
-        *(f"configs.{name}" for name in sorted(_sources(container.configs))),
-        *(f"secrets.{name}" for name in sorted(_sources(container.secrets))),
+        *(f"configs.{name}" for name in sorted(_source_names(container.configs))),
+        *(f"secrets.{name}" for name in sorted(_source_names(container.secrets))),
         *(f"volumes.{name}" for name in sorted(volumes)),
     ]
     return [
         change
         for entry in used
-        for field, change in by_entry.get(entry, ())
+        for field, change in by_resource.get(entry, ())
         if _replaces_tasks(field)
     ]
 
 
-def _sources(files: tuple[FileMount, ...]) -> set[str]:
+def _source_names(files: tuple[FileMount, ...]) -> set[str]:
     return {file.source for file in files}
 
 
-def _project_changes(before: ProjectSpec, after: ProjectSpec) -> list[Change]:
+def _project_setting_changes(before: ProjectSpec, after: ProjectSpec) -> list[Change]:
     """Return the changes of the project's `x-dray` settings."""
     return [
         Change(f"x-dray.{name}", _format_value(old), _format_value(new))
@@ -260,7 +260,7 @@ def _project_changes(before: ProjectSpec, after: ProjectSpec) -> list[Change]:
     ]
 
 
-def _changes_by_entry(
+def _changes_by_resource(
     before: ProjectSpec, after: ProjectSpec
 ) -> dict[str, list[tuple[str, Change]]]:
     """Return the changes of networks, volumes, configs and secrets, by section and key.
@@ -269,14 +269,14 @@ def _changes_by_entry(
     """
     result: dict[str, list[tuple[str, Change]]] = {}
     for section in ("networks", "volumes", "configs", "secrets"):
-        for key, field, change in _entry_changes(
+        for key, field, change in _diff_section(
             section, getattr(before, section), getattr(after, section)
         ):
             result.setdefault(f"{section}.{key}", []).append((f"{section}.{field}", change))
     return result
 
 
-def _entry_changes(
+def _diff_section(
     section: str, before: Sequence[Any], after: Sequence[Any]
 ) -> Iterator[tuple[str, str, Change]]:
     """Yield key, model field and change of every entry of a top-level section that differs."""
@@ -303,7 +303,7 @@ def compose_path_of(field: str) -> str:
     """Translate a service's model field path to its Compose path, by longest known prefix."""
     steps = field.split(".")
     for length in range(len(steps), 0, -1):
-        word = _COMPOSE_PATHS.get(".".join(steps[:length]))
+        word = _COMPOSE_PATHS_BY_MODEL_PATH.get(".".join(steps[:length]))
         if word is not None:
             return ".".join(part for part in (word, *steps[length:]) if part)
     return field
@@ -341,11 +341,11 @@ def _diff_values(
         )
     for key in sorted({*pairs_old, *pairs_new}):
         items = pairs_old.get(key), pairs_new.get(key)
-        for inner, change in _item_changes(*items, f"{path}.{key}"):
+        for inner, change in _diff_item(*items, f"{path}.{key}"):
             yield f"{field}.{inner}".rstrip("."), change
 
 
-def _item_changes(old: Any, new: Any, path: str) -> Iterator[tuple[str, Change]]:
+def _diff_item(old: Any, new: Any, path: str) -> Iterator[tuple[str, Change]]:
     """Yield the changes of an item of a list or map, each with the item's field, if it has any."""
     if old == new:
         return
@@ -354,7 +354,7 @@ def _item_changes(old: Any, new: Any, path: str) -> Iterator[tuple[str, Change]]
         yield "", _truncated_change(path, _format_value(old), _format_value(new))
         return
     for name, change in _diff_values(old, new, ""):
-        word = _ITEM_COMPOSE_KEYS.get(name, change.path)
+        word = _COMPOSE_KEYS_BY_ITEM_FIELD.get(name, change.path)
         yield name, dataclasses.replace(change, path=f"{path}.{word}")
 
 
@@ -397,7 +397,7 @@ def _format_value(value: Any) -> str:
         case EnvVar():
             return "" if value.value is None else value.value
         case PublishedPort():
-            return _port_text(value)
+            return _format_port(value)
         case None:
             return ""
         case enum.Enum():
@@ -414,7 +414,7 @@ def _format_value(value: Any) -> str:
     return text
 
 
-def _port_text(port: PublishedPort) -> str:
+def _format_port(port: PublishedPort) -> str:
     """Return a port as a file has it in one line: "127.0.0.1:8080:80/udp"."""
     published = str(port.published or "")
     if port.published_end:
@@ -428,12 +428,20 @@ def _port_text(port: PublishedPort) -> str:
 def _truncated_change(path: str, before: str, after: str) -> Change:
     """Return a change whose values are truncated around their first difference."""
     pairs = zip(before, after, strict=False)
-    same = sum(1 for _ in itertools.takewhile(lambda pair: pair[0] == pair[1], pairs))
-    is_long = max(len(before), len(after)) > _SHOWN_LENGTH_MAX
-    start = same - _CONTEXT_LENGTH if is_long and same > _SHOWN_LENGTH_MAX // 2 else 0
+    common_length = sum(1 for _ in itertools.takewhile(lambda pair: pair[0] == pair[1], pairs))
+    is_long = max(len(before), len(after)) > _DISPLAYED_VALUE_LENGTH_MAX
+    start = (
+        common_length - _DIFF_CONTEXT_CHARACTERS
+        if is_long and common_length > _DISPLAYED_VALUE_LENGTH_MAX // 2
+        else 0
+    )
     return Change(path, _truncate(before, start), _truncate(after, start))
 
 
 def _truncate(text: str, start: int) -> str:
     text = f"…{text[start:]}" if start else text
-    return text if len(text) <= _SHOWN_LENGTH_MAX else text[: _SHOWN_LENGTH_MAX - 1] + "…"
+    return (
+        text
+        if len(text) <= _DISPLAYED_VALUE_LENGTH_MAX
+        else text[: _DISPLAYED_VALUE_LENGTH_MAX - 1] + "…"
+    )

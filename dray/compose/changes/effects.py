@@ -36,15 +36,17 @@ class Row:
     remark: str = ""
 
 
-_NEW_TASKS_ONLY: Final = Row(Consequence.NOTHING, "applies to new tasks")
-_NEXT_START: Final = Row(Consequence.NOTHING, "applies at the next start")
-_NEXT_UPDATE: Final = Row(Consequence.NOTHING, "applies to this update already")
+_APPLIES_TO_NEW_TASKS: Final = Row(Consequence.NOTHING, "applies to new tasks")
+_APPLIES_AT_NEXT_START: Final = Row(Consequence.NOTHING, "applies at the next start")
+_APPLIES_TO_THIS_UPDATE: Final = Row(Consequence.NOTHING, "applies to this update already")
 _NO_EFFECT: Final = Row(Consequence.NOTHING, "has no effect here")
 _METADATA_ONLY: Final = Row(Consequence.IN_PLACE, "stored and shown")
 _REPLACES_TASKS: Final = Row(Consequence.NEW_TASK)
-_MOVED: Final = Row(Consequence.IN_PLACE, "only tasks whose node no longer fits are moved")
-_RENAMED: Final = Row(Consequence.NEW_TASK, "another name means another one")
-_CREATION_ONLY: Final = Row(
+_MOVES_MISPLACED_TASKS: Final = Row(
+    Consequence.IN_PLACE, "only tasks whose node no longer fits are moved"
+)
+_RENAME_REPLACES_TASKS: Final = Row(Consequence.NEW_TASK, "another name means another one")
+_FIXED_AT_VOLUME_CREATION: Final = Row(
     Consequence.REFUSED,
     "when the volume is created; for tmpfs, NFS, CIFS and bound folders, which keep "
     "their data elsewhere or have none, a new volume is created and its tasks are "
@@ -53,8 +55,8 @@ _CREATION_ONLY: Final = Row(
 
 ROWS: Final[dict[str, Row]] = {
     "name": Row(Consequence.NOTHING, "another name means another project; the first one stays"),
-    "policy": _NEW_TASKS_ONLY,
-    "gang": _NEW_TASKS_ONLY,
+    "policy": _APPLIES_TO_NEW_TASKS,
+    "gang": _APPLIES_TO_NEW_TASKS,
     "labels": _METADATA_ONLY,
     "services.name": Row(Consequence.NEW_TASK, "another name means another service"),
     "services.task": _REPLACES_TASKS,
@@ -70,38 +72,38 @@ ROWS: Final[dict[str, Row]] = {
     "services.mode.parallel_max": Row(
         Consequence.IN_PLACE, "running tasks of a job are not stopped"
     ),
-    "services.placement.constraints": _MOVED,
-    "services.placement.spread_over": _NEW_TASKS_ONLY,
+    "services.placement.constraints": _MOVES_MISPLACED_TASKS,
+    "services.placement.spread_over": _APPLIES_TO_NEW_TASKS,
     "services.placement.replicas_per_node_max": _REPLACES_TASKS,
-    "services.placement.platforms": _MOVED,
-    "services.update": _NEXT_UPDATE,
-    "services.rollback": _NEXT_UPDATE,
+    "services.placement.platforms": _MOVES_MISPLACED_TASKS,
+    "services.update": _APPLIES_TO_THIS_UPDATE,
+    "services.rollback": _APPLIES_TO_THIS_UPDATE,
     "services.endpoint_mode": Row(Consequence.IN_PLACE, "DNS answers in the new way at once"),
     "services.ports": _REPLACES_TASKS,
     "services.ports.takes_over": Row(Consequence.IN_PLACE, "nodes open or close the port"),
-    "services.depends_on": _NEXT_START,
+    "services.depends_on": _APPLIES_AT_NEXT_START,
     "services.labels": _METADATA_ONLY,
     "services.dray.singleton": _REPLACES_TASKS,
-    "services.dray.priority": _NEW_TASKS_ONLY,
-    "services.dray.preempt": _NEW_TASKS_ONLY,
-    "services.dray.policy": _NEW_TASKS_ONLY,
-    "services.dray.affinities": _NEW_TASKS_ONLY,
-    "services.dray.tolerations": _MOVED,
+    "services.dray.priority": _APPLIES_TO_NEW_TASKS,
+    "services.dray.preempt": _APPLIES_TO_NEW_TASKS,
+    "services.dray.policy": _APPLIES_TO_NEW_TASKS,
+    "services.dray.affinities": _APPLIES_TO_NEW_TASKS,
+    "services.dray.tolerations": _MOVES_MISPLACED_TASKS,
     "services.dray.volume_loss": Row(Consequence.IN_PLACE, "also for data that is already lost"),
     "services.dray.session_affinity": Row(Consequence.IN_PLACE, "open connections stay"),
-    "services.dray.schedule": _NEW_TASKS_ONLY,
-    "services.dray.schedule_timezone": _NEW_TASKS_ONLY,
-    "services.dray.overlap": _NEW_TASKS_ONLY,
-    "services.dray.missed": _NEW_TASKS_ONLY,
+    "services.dray.schedule": _APPLIES_TO_NEW_TASKS,
+    "services.dray.schedule_timezone": _APPLIES_TO_NEW_TASKS,
+    "services.dray.overlap": _APPLIES_TO_NEW_TASKS,
+    "services.dray.missed": _APPLIES_TO_NEW_TASKS,
     "services.dray.unavailable_max": Row(Consequence.IN_PLACE, "also for a drain that has begun"),
     "services.dray.failover_delay_s": Row(Consequence.IN_PLACE, "also for nodes that are down"),
     "services.dray.rebalance": Row(Consequence.IN_PLACE, "moves that have begun are finished"),
     "services.dray.run": Row(Consequence.NOTHING, "set by the cluster itself"),
     "services.dray.autoscale": Row(Consequence.IN_PLACE, "tasks are added or stopped"),
-    "services.dray.canary": _NEXT_UPDATE,
+    "services.dray.canary": _APPLIES_TO_THIS_UPDATE,
     "services.dray.ingress": Row(Consequence.IN_PLACE, "proxies follow within a second"),
-    "networks.key": _RENAMED,
-    "networks.name": _RENAMED,
+    "networks.key": _RENAME_REPLACES_TASKS,
+    "networks.name": _RENAME_REPLACES_TASKS,
     "networks.external": _REPLACES_TASKS,
     "networks.internal": _REPLACES_TASKS,
     "networks.attachable": _NO_EFFECT,
@@ -118,17 +120,17 @@ ROWS: Final[dict[str, Row]] = {
         "another volume, with its existing data if there is one; the first one keeps its data",
     ),
     "volumes.external": _REPLACES_TASKS,
-    "volumes.driver": _CREATION_ONLY,
-    "volumes.driver_opts": _CREATION_ONLY,
-    "volumes.labels": _CREATION_ONLY,
-    "configs.key": _RENAMED,
-    "configs.name": _RENAMED,
+    "volumes.driver": _FIXED_AT_VOLUME_CREATION,
+    "volumes.driver_opts": _FIXED_AT_VOLUME_CREATION,
+    "volumes.labels": _FIXED_AT_VOLUME_CREATION,
+    "configs.key": _RENAME_REPLACES_TASKS,
+    "configs.name": _RENAME_REPLACES_TASKS,
     "configs.external": _REPLACES_TASKS,
     "configs.content": _REPLACES_TASKS,
     "configs.labels": _METADATA_ONLY,
     "configs.template_driver": _REPLACES_TASKS,
-    "secrets.key": _RENAMED,
-    "secrets.name": _RENAMED,
+    "secrets.key": _RENAME_REPLACES_TASKS,
+    "secrets.name": _RENAME_REPLACES_TASKS,
     "secrets.external": _REPLACES_TASKS,
     "secrets.content": _REPLACES_TASKS,
     "secrets.labels": _METADATA_ONLY,
@@ -144,9 +146,9 @@ def row_of(path: str) -> Row:
     Raises:
         KeyError: No row covers it.
     """
-    known = path
-    while known not in ROWS:
-        known, separator, _ = known.rpartition(".")
+    prefix = path
+    while prefix not in ROWS:
+        prefix, separator, _ = prefix.rpartition(".")
         if not separator:
             raise KeyError(path)
-    return ROWS[known]
+    return ROWS[prefix]

@@ -46,8 +46,8 @@ __all__ = ["Refusal", "contradictions", "find_unsupported"]
 
 Config: TypeAlias = dict[str, object]
 
-_VOLUME_NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
-_WEB_ADDRESS: Final = re.compile(r"https?://[^\s/@?#]+(/[^\s?#]*)?")
+_VOLUME_NAME_PATTERN: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
+_HTTP_URL_PATTERN: Final = re.compile(r"https?://[^\s/@?#]+(/[^\s?#]*)?")
 _SUBNET_HINT: Final = "write `ipam: {{config: [{{subnet: 10.5.0.0/24}}]}}` under networks.{0}"
 
 
@@ -67,7 +67,7 @@ class Refusal(NamedTuple):
     is_mistake: bool = False
 
 
-# ---- what dray cannot carry out ------------------------------------------------------------------
+# ---- unsupported features ------------------------------------------------------------------------
 
 
 def find_unsupported(project: ProjectSpec) -> Iterator[Refusal]:
@@ -117,7 +117,7 @@ def _service_compose_keys(service: ServiceSpec) -> Config:
     task, container, dray = service.task, service.task.container, service.dray
     security = container.security
     mounts = [{"type": "cluster"} for mount in container.mounts if mount.kind is MountKind.CLUSTER]
-    scaled = None if dray.autoscale is None else {"min": dray.autoscale.replicas_min}
+    autoscale = None if dray.autoscale is None else {"min": dray.autoscale.replicas_min}
     is_foreign = task.network_mode is NetworkMode.CONTAINER
     return _drop_empty(
         network_mode=f"container:{task.network_mode_target}" if is_foreign else None,
@@ -127,7 +127,7 @@ def _service_compose_keys(service: ServiceSpec) -> Config:
         isolation=container.isolation,
         credential_spec=security.credential_spec and {"config": "named"},
         volumes=mounts,
-        **{KEY: _drop_empty(singleton=dray.singleton, schedule=dray.schedule, autoscale=scaled)},
+        **{KEY: _drop_empty(singleton=dray.singleton, schedule=dray.schedule, autoscale=autoscale)},
     )
 
 
@@ -146,27 +146,27 @@ def contradictions(project: ProjectSpec, names: Collection[str] | None) -> Itera
         project: The project.
         names: Services that another one may name; None: any.
     """
-    yield from _check_names(project)
+    yield from _check_duplicate_names(project)
     yield from _check_volume_names(project)
     for path, (message, hint) in placeholder_mistakes(project):
         yield Refusal(path, message, hint)
     yield from _check_published_ports(project)
     yield from _check_routes(project)
-    yield from _check_addresses(project)
+    yield from _check_static_addresses(project)
     local = {volume.key for volume in project.volumes if is_on_one_node(volume)}
     known = dict.fromkeys(names or ())
     for service in project.services:
-        yield from _check_single_instance(service)
+        yield from _check_single_instance_settings(service)
         yield from _check_autoscale(service)
         for keys, message, hint in canary_problems(service):
             yield Refusal(("services", service.name, KEY, *keys), message, hint, is_mistake=True)
-        yield from _check_volume_capacity(service, local)
+        yield from _check_replicas_fit_volume_node(service, local)
         yield from _check_network_mode(service)
         if names is not None:
             yield from _check_affinities(service, known)
 
 
-def _describe_multiple(service: ServiceSpec) -> str:
+def _describe_multiple_tasks(service: ServiceSpec) -> str:
     """Describe a service's task count if it may exceed one, otherwise return ""."""
     if service.mode.kind in GLOBAL_KINDS:
         return "one task a node"
@@ -178,13 +178,13 @@ def _check_volume_names(project: ProjectSpec) -> Iterator[Refusal]:
     for volume in project.volumes:
         if volume.external or volume.driver not in ("", "local") or has_placeholders(volume.name):
             continue
-        if _VOLUME_NAME.fullmatch(volume.name) is None:
+        if _VOLUME_NAME_PATTERN.fullmatch(volume.name) is None:
             message = f"{volume.name[:100]!r} is not the name of a volume"
             hint = "use two or more letters, digits, '_', '.' and '-', a letter or digit first"
             yield Refusal(("volumes", volume.key, "name"), message, hint)
 
 
-def _check_names(project: ProjectSpec) -> Iterator[Refusal]:
+def _check_duplicate_names(project: ProjectSpec) -> Iterator[Refusal]:
     labels: dict[str, str] = {}
     containers: dict[str, str] = {}
     for service in project.services:
@@ -199,14 +199,14 @@ def _check_names(project: ProjectSpec) -> Iterator[Refusal]:
 
 
 def _check_published_ports(project: ProjectSpec) -> Iterator[Refusal]:
-    # By port, protocol and who is in the way: with `mode: host` on both, two services run on
-    # different nodes, so such a port meets only those of its own service and of ingress mode.
+    # By port, protocol and conflict group: with `mode: host` on both, two services run on
+    # different nodes, so such a port conflicts only within its service and with ingress mode.
     taken: defaultdict[tuple[int, str, str | PublishMode | None], Listeners[str]]
     taken = defaultdict(Listeners)
     for service in project.services:
         for index, port in enumerate(service.ports):
             path = ("services", service.name, "ports", index)
-            yield from _check_port(path, port, service)
+            yield from _check_port_is_publishable(path, port, service)
             if not port.published or port.published_end:
                 continue
             key = (port.published, port.protocol.name.lower())
@@ -221,7 +221,7 @@ def _check_published_ports(project: ProjectSpec) -> Iterator[Refusal]:
                 taken[*key, group].add(port.listens_on, service.name)
 
 
-def _check_port(
+def _check_port_is_publishable(
     path: tuple[str | int, ...], port: PublishedPort, service: ServiceSpec
 ) -> Iterator[Refusal]:
     if service.task.network_mode is not NetworkMode.CLUSTER:
@@ -252,7 +252,7 @@ def _check_routes(project: ProjectSpec) -> Iterator[Refusal]:
                 yield Refusal(path, message, hint or "name its file under `secrets:`")
 
 
-def _check_addresses(project: ProjectSpec) -> Iterator[Refusal]:
+def _check_static_addresses(project: ProjectSpec) -> Iterator[Refusal]:
     pools = {
         network.key: [
             (pool.subnet, pool.gateway) for pool in network.ipam_pools if _is_subnet(pool.subnet)
@@ -271,14 +271,16 @@ def _check_addresses(project: ProjectSpec) -> Iterator[Refusal]:
                 )
     taken: dict[str, str] = {}
     for service in project.services:
-        several = _describe_multiple(service)
+        task_count = _describe_multiple_tasks(service)
         for attachment in service.task.networks:
             address = attachment.ipv4_address
             if not address:
                 continue
             path = ("services", service.name, "networks", attachment.network, "ipv4_address")
-            if several:
-                yield Refusal(path, f"one address, and {several}", "remove it, or run one replica")
+            if task_count:
+                yield Refusal(
+                    path, f"one address, and {task_count}", "remove it, or run one replica"
+                )
             known = pools.get(attachment.network, [])
             if problem := static_address_problem(address, known):
                 yield Refusal(
@@ -297,64 +299,64 @@ def _is_subnet(text: str) -> bool:
     return True
 
 
-def _check_single_instance(service: ServiceSpec) -> Iterator[Refusal]:
-    path, several = ("services", service.name), _describe_multiple(service)
+def _check_single_instance_settings(service: ServiceSpec) -> Iterator[Refusal]:
+    path, task_count = ("services", service.name), _describe_multiple_tasks(service)
     if service.dray.singleton:
         for problem, hint in _singleton_problems(service):
             yield Refusal((*path, KEY, "singleton"), problem, hint, is_mistake=True)
-    if several and any(attachment.mac_address for attachment in service.task.networks):
-        yield Refusal(path, f"one mac_address, and {several}", "remove it, or run one replica")
+    if task_count and any(attachment.mac_address for attachment in service.task.networks):
+        yield Refusal(path, f"one mac_address, and {task_count}", "remove it, or run one replica")
 
 
-def _is_web_address(url: str) -> bool:
+def _is_http_url(url: str) -> bool:
     """Return whether a URL names a host, with a port that exists."""
     try:
         parts = urlsplit(url)
-        return bool(_WEB_ADDRESS.fullmatch(url) and parts.hostname) and parts.port != 0
+        return bool(_HTTP_URL_PATTERN.fullmatch(url) and parts.hostname) and parts.port != 0
     except ValueError:  # a port beyond 65535, or a bracket that is not closed
         return False
 
 
 def _check_autoscale(service: ServiceSpec) -> Iterator[Refusal]:
     """Yield the problems with a service's autoscaling settings."""
-    scaled = service.dray.autoscale
-    if scaled is None:
+    autoscale = service.dray.autoscale
+    if autoscale is None:
         return
     path = ("services", service.name, KEY, "autoscale")
-    if not 0 <= scaled.replicas_min <= scaled.replicas_max or not scaled.replicas_max:
-        message = f"min is {scaled.replicas_min}, and max {scaled.replicas_max}"
+    if not 0 <= autoscale.replicas_min <= autoscale.replicas_max or not autoscale.replicas_max:
+        message = f"min is {autoscale.replicas_min}, and max {autoscale.replicas_max}"
         yield Refusal(path, message, "write min: 1 and max: 10, for example", is_mistake=True)
-    elif not scaled.replicas_min and (scaled.prometheus or scaled.queue):
+    elif not autoscale.replicas_min and (autoscale.prometheus or autoscale.queue):
         message = (
             "only works for services that are woken by connections, not with a metric or a queue"
         )
         yield Refusal((*path, "min"), message, "write min: 1", is_mistake=True)
-    elif not scaled.replicas_min and not _has_vip(service):
+    elif not autoscale.replicas_min and not _has_vip(service):
         message = (
             "needs a service with an address of its own, to which clients connect while it sleeps"
         )
         yield Refusal((*path, "min"), message, "write min: 1", is_mistake=True)
-    if not scaled.has_target:
+    if not autoscale.has_target:
         message = "has no target"
         yield Refusal(path, message, "write cpu_percent: 70, for example", is_mistake=True)
-    if scaled.prometheus is not None and not _is_web_address(scaled.prometheus.url):
-        message = f"{scaled.prometheus.url[:100]!r} is not the address of a Prometheus"
+    if autoscale.prometheus is not None and not _is_http_url(autoscale.prometheus.url):
+        message = f"{autoscale.prometheus.url[:100]!r} is not the address of a Prometheus"
         hint = "write it as http://prometheus:9090"
         yield Refusal((*path, "prometheus", "url"), message, hint, is_mistake=True)
-    for word in ("prometheus", "queue"):
-        asked = getattr(scaled, word)
-        if asked is not None and not 0 < asked.target < math.inf:
-            message = f"{asked.target} is not a valid share for a replica"
-            yield Refusal((*path, word, "target"), message, "write 100", is_mistake=True)
-    if scaled.connections_target and service.task.network_mode is not NetworkMode.CLUSTER:
+    for key in ("prometheus", "queue"):
+        metric = getattr(autoscale, key)
+        if metric is not None and not 0 < metric.target < math.inf:
+            message = f"{metric.target} is not a valid share for a replica"
+            yield Refusal((*path, key, "target"), message, "write 100", is_mistake=True)
+    if autoscale.connections_target and service.task.network_mode is not NetworkMode.CLUSTER:
         mode = service.task.network_mode.name.lower()
         message = f"cannot be counted with network_mode: {mode}"
         yield Refusal((*path, "connections"), message, "remove one of them", is_mistake=True)
-    if scaled.requests_target and all(route.users for route in service.dray.ingress):
+    if autoscale.requests_target and all(route.users for route in service.dray.ingress):
         message = "cannot be counted: no host name leads to the service without a password"
         hint = 'write x-ports: ["shop.example.com:8000/https"], or `connections` here'
         yield Refusal((*path, "requests"), message, hint, is_mistake=True)
-    if scaled.memory_percent_target and not service.task.memory_share_bytes:
+    if autoscale.memory_percent_target and not service.task.memory_share_bytes:
         yield Refusal(
             (*path, "memory_percent"),
             "is a percentage of the memory reservation, and there is none",
@@ -364,8 +366,8 @@ def _check_autoscale(service: ServiceSpec) -> Iterator[Refusal]:
 
 
 def _has_vip(service: ServiceSpec) -> bool:
-    is_inside = service.task.network_mode is NetworkMode.CLUSTER
-    return is_inside and service.endpoint_mode is EndpointMode.VIP
+    is_on_cluster_network = service.task.network_mode is NetworkMode.CLUSTER
+    return is_on_cluster_network and service.endpoint_mode is EndpointMode.VIP
 
 
 def _singleton_problems(service: ServiceSpec) -> Iterator[tuple[str, str]]:
@@ -392,15 +394,17 @@ def is_on_one_node(volume: VolumeSpec) -> bool:
     return is_local and value_scope(volume.name) is ValueScope.SERVICE
 
 
-def _check_volume_capacity(service: ServiceSpec, local: Collection[str]) -> Iterator[Refusal]:
+def _check_replicas_fit_volume_node(
+    service: ServiceSpec, local: Collection[str]
+) -> Iterator[Refusal]:
     """Reject more replicas than `max_replicas_per_node` allows on the node with their volume."""
-    most, replicas = service.placement.replicas_per_node_max, service.replicas_most
+    limit, replicas = service.placement.replicas_per_node_max, service.replicas_most
     mounted = [m.source for m in service.task.container.mounts if m.kind is MountKind.VOLUME]
     volume = next((source for source in mounted if source in local), "")
-    if volume and 0 < most < replicas and service.mode.kind is ServiceModeKind.REPLICATED:
+    if volume and 0 < limit < replicas and service.mode.kind is ServiceModeKind.REPLICATED:
         yield Refusal(
             ("services", service.name, "deploy", "placement", "max_replicas_per_node"),
-            f"the data of volume {volume} is on one node, which can run {most} of the {replicas} "
+            f"the data of volume {volume} is on one node, which can run {limit} of the {replicas} "
             "replicas",
             "remove it, or run fewer replicas",
         )
@@ -415,11 +419,11 @@ def _check_network_mode(service: ServiceSpec) -> Iterator[Refusal]:
 
 def _check_affinities(service: ServiceSpec, names: dict[str, None]) -> Iterator[Refusal]:
     for affinity in service.dray.affinities:
-        is_here = affinity.target is AffinityTarget.SERVICE and "/" not in affinity.key
-        if is_here and affinity.key not in names:
-            word = "anti_affinity" if affinity.anti else "affinity"
+        is_same_project = affinity.target is AffinityTarget.SERVICE and "/" not in affinity.key
+        if is_same_project and affinity.key not in names:
+            key = "anti_affinity" if affinity.anti else "affinity"
             yield Refusal(
-                ("services", service.name, KEY, word),
+                ("services", service.name, KEY, key),
                 f"there is no service {affinity.key!r}",
                 suggestion(affinity.key, names),
                 is_mistake=True,

@@ -29,7 +29,7 @@ def canary_problems(service: ServiceSpec) -> Iterator[tuple[tuple[str, ...], str
         yield (key,), f"two revisions cannot run side by side: {reason}", "remove one of them"
     if len(canary.steps) > STEPS_MAX:
         yield (key, "steps"), f"has {len(canary.steps)} entries; the limit is {STEPS_MAX}", ""
-    elif any(one >= other for one, other in pairwise((0, *canary.steps, 101))):
+    elif any(step >= next_step for step, next_step in pairwise((0, *canary.steps, 101))):
         message = f"{[*canary.steps]} are not increasing numbers from 1 to 100"
         yield (key, "steps"), message, "write [5, 25, 50]"
     if not 1 <= canary.pause_s <= PAUSE_MAX_S:

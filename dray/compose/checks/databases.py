@@ -12,7 +12,7 @@ from dray.model import ContainerSpec, MountKind
 
 __all__ = ["has_database_files"]
 
-_DIRECTORIES: Final = frozenset(
+_DATA_DIRECTORIES: Final = frozenset(
     {
         "/bitnami/mariadb",
         "/bitnami/mongodb",
@@ -42,7 +42,7 @@ _CACHE_IMAGES: Final = frozenset({"redis", "valkey"})
 def has_database_files(container: ContainerSpec) -> bool:
     """Return whether a container is known to write a database's files, by its image or a mount."""
     image = container.image.reference.partition("@")[0].rpartition("/")[2].partition(":")[0]
-    directories = _DIRECTORIES | {"/data"} if image in _CACHE_IMAGES else _DIRECTORIES
+    directories = _DATA_DIRECTORIES | {"/data"} if image in _CACHE_IMAGES else _DATA_DIRECTORIES
     mounts = [m for m in container.mounts if posixpath.normpath(m.target) in directories]
     if not mounts:
         return image in _DATABASE_IMAGES

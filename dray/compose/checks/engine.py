@@ -36,7 +36,7 @@ from dray.templates.swarm import HOSTNAME_BYTES_MAX, has_placeholders
 __all__ = ["EngineProblem", "engine_problems", "stop_first_reason"]
 
 
-def _word_set(text: str) -> frozenset[str]:
+def _split_to_set(text: str) -> frozenset[str]:
     return frozenset(text.split())
 
 
@@ -48,51 +48,58 @@ CPU_QUOTA_US_MIN: Final = 1_000
 BLKIO_WEIGHT: Final = range(10, 1_001)
 HEALTHCHECK_DURATION_S_MIN: Final = 0.001
 
-CAPABILITIES: Final = _word_set(
+CAPABILITIES: Final = _split_to_set(
     "ALL AUDIT_CONTROL AUDIT_READ AUDIT_WRITE BLOCK_SUSPEND BPF CHECKPOINT_RESTORE CHOWN "
     "DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID IPC_LOCK IPC_OWNER KILL LEASE LINUX_IMMUTABLE "
     "MAC_ADMIN MAC_OVERRIDE MKNOD NET_ADMIN NET_BIND_SERVICE NET_BROADCAST NET_RAW PERFMON "
     "SETFCAP SETGID SETPCAP SETUID SYSLOG SYS_ADMIN SYS_BOOT SYS_CHROOT SYS_MODULE SYS_NICE "
     "SYS_PACCT SYS_PTRACE SYS_RAWIO SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG WAKE_ALARM"
 )
-ULIMITS: Final = _word_set(
+ULIMITS: Final = _split_to_set(
     "core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime "
     "sigpending stack"
 )
-SIGNALS: Final = _word_set(
+SIGNALS: Final = _split_to_set(
     "ABRT ALRM BUS CHLD CLD CONT FPE HUP ILL INT IO IOT KILL PIPE POLL PROF PWR QUIT SEGV "
     "STKFLT STOP SYS TERM TRAP TSTP TTIN TTOU URG USR1 USR2 VTALRM WINCH XCPU XFSZ RTMIN "
     "RTMAX"
 ) | {*(f"RTMIN+{n}" for n in range(1, 16)), *(f"RTMAX-{n}" for n in range(1, 15))}
-IPC_SYSCTLS: Final = _word_set(
+IPC_SYSCTLS: Final = _split_to_set(
     "kernel.msgmax kernel.msgmnb kernel.msgmni kernel.sem kernel.shmall kernel.shmmax "
     "kernel.shmmni kernel.shm_rmid_forced"
 )
-TMPFS_FLAGS: Final = _word_set(
+TMPFS_FLAGS: Final = _split_to_set(
     "defaults ro suid nosuid nodev noexec sync dirsync remount mand noatime nodiratime bind "
     "rbind unbindable runbindable private rprivate shared rshared slave rslave relatime "
     "strictatime rw dev exec async nomand atime diratime norelatime nostrictatime"
 )
-TMPFS_VALUES: Final = _word_set("size mode uid gid nr_inodes nr_blocks mpol")
+TMPFS_VALUES: Final = _split_to_set("size mode uid gid nr_inodes nr_blocks mpol")
 PROPAGATIONS: Final = frozenset(("", "private", "rprivate", "shared", "rshared", "slave", "rslave"))
-LOG_OPTIONS: Final = _word_set(
+LOG_OPTIONS: Final = _split_to_set(
     "max-size max-file compress labels labels-regex env env-regex tag mode max-buffer-size "
     "cache-disabled cache-max-size cache-max-file cache-compress"
 )
-_FILE_LOGS: Final = ("json-file", "local")
-_SECURITY: Final = re.compile(
+_FILE_LOG_DRIVERS: Final = ("json-file", "local")
+_SECURITY_OPT_PATTERN: Final = re.compile(
     r"disable|no-new-privileges|writable-cgroups|systempaths=unconfined"
     r"|(label|apparmor|seccomp)[=:].*|(no-new-privileges|writable-cgroups)[=:]"
     r"(1|0|t|f|T|F|true|false|TRUE|FALSE|True|False)",
     re.DOTALL,
 )
-_DEVICE_RULE: Final = re.compile(r"[acb] ([0-9]+|\*):([0-9]+|\*) [rwm]{1,3}")
-_MAC: Final = re.compile(r"[0-9a-fA-F]{2}(:[0-9a-fA-F]{2}){5}")
-_CPUSET: Final = re.compile(r"[0-9]+(-[0-9]+)?(,[0-9]+(-[0-9]+)?)*")
-_CONTAINER: Final = r"|(container|service):.+"
-_MODES: Final[tuple[tuple[str, str, str, str], ...]] = (  # field, key, what is valid, in words
-    ("pid_mode", "pid", f"host{_CONTAINER}", "host"),
-    ("ipc_mode", "ipc", f"none|private|shareable|host{_CONTAINER}", "private, shareable or host"),
+_DEVICE_CGROUP_RULE_PATTERN: Final = re.compile(r"[acb] ([0-9]+|\*):([0-9]+|\*) [rwm]{1,3}")
+_MAC_ADDRESS_PATTERN: Final = re.compile(r"[0-9a-fA-F]{2}(:[0-9a-fA-F]{2}){5}")
+_CPUSET_PATTERN: Final = re.compile(r"[0-9]+(-[0-9]+)?(,[0-9]+(-[0-9]+)?)*")
+_SHARED_MODE_REGEX: Final = r"|(container|service):.+"
+_NAMESPACE_MODE_RULES: Final[
+    tuple[tuple[str, str, str, str], ...]
+] = (  # field, key, what is valid, in words
+    ("pid_mode", "pid", f"host{_SHARED_MODE_REGEX}", "host"),
+    (
+        "ipc_mode",
+        "ipc",
+        f"none|private|shareable|host{_SHARED_MODE_REGEX}",
+        "private, shareable or host",
+    ),
     ("uts_mode", "uts", "host", "host"),
     ("userns_mode", "userns_mode", "host", "host"),
     ("cgroup_mode", "cgroup", "host|private", "host or private"),
@@ -119,10 +126,13 @@ class EngineProblem(NamedTuple):
 def engine_problems(service: ServiceSpec) -> Iterator[EngineProblem]:
     """Yield everything of a service that no engine would run."""
     task, container = service.task, service.task.container
-    yield from _check_identity(container)
-    yield from _check_shared_network(task)
+    yield from _check_basic_settings(container)
+    yield from _check_shared_network_namespace(task)
     for attachment in task.networks:
-        if attachment.mac_address and _MAC.fullmatch(attachment.mac_address) is None:
+        if (
+            attachment.mac_address
+            and _MAC_ADDRESS_PATTERN.fullmatch(attachment.mac_address) is None
+        ):
             path, message = (
                 ("networks", attachment.network),
                 f"{attachment.mac_address!r} is not a MAC address",
@@ -146,12 +156,12 @@ def stop_first_reason(service: ServiceSpec) -> str:
     task = service.task
     if task.network_mode is NetworkMode.HOST:
         return "both would listen on the node's own network (network_mode: host)"
-    fixed = next((network.ipv4_address for network in task.networks if network.ipv4_address), "")
-    fixed = fixed or next(
+    address = next((network.ipv4_address for network in task.networks if network.ipv4_address), "")
+    address = address or next(
         (network.mac_address for network in task.networks if network.mac_address), ""
     )
-    if fixed:
-        return f"both would have the address {fixed}"
+    if address:
+        return f"both would have the address {address}"
     port = next((port for port in service.ports if _is_fixed_host_port(port)), None)
     if port is not None:
         return f"both would have port {port.published} of the node (mode: host)"
@@ -170,7 +180,7 @@ def _is_fixed_host_port(port: PublishedPort) -> bool:
 # ---- identity ------------------------------------------------------------------------------------
 
 
-def _check_identity(container: ContainerSpec) -> Iterator[EngineProblem]:
+def _check_basic_settings(container: ContainerSpec) -> Iterator[EngineProblem]:
     image = container.image.reference
     if image and not is_reference(image):
         message = f"{image[:100]!r} is not the name of an image"
@@ -203,15 +213,15 @@ def _check_identity(container: ContainerSpec) -> Iterator[EngineProblem]:
         message = f"{container.isolation!r} is for Windows"
         yield EngineProblem(("isolation",), message, "remove it")
     for name, address in container.extra_hosts:
-        if not name or (address != "host-gateway" and not _is_address(address)):
+        if not name or (address != "host-gateway" and not _is_ip_address(address)):
             message = f"{address!r} is not an address"
             yield EngineProblem(("extra_hosts",), message, "write it as name=192.0.2.1")
     for address in container.dns:
-        if not _is_address(address):
+        if not _is_ip_address(address):
             yield EngineProblem(("dns",), f"{address!r} is not an address")
 
 
-def _is_address(text: str) -> bool:
+def _is_ip_address(text: str) -> bool:
     try:
         ipaddress.ip_address(text.removeprefix("[").removesuffix("]"))
     except ValueError:
@@ -219,7 +229,7 @@ def _is_address(text: str) -> bool:
     return True
 
 
-def _check_shared_network(task: TaskTemplate) -> Iterator[EngineProblem]:
+def _check_shared_network_namespace(task: TaskTemplate) -> Iterator[EngineProblem]:
     """Yield network settings of a service that shares another container's network namespace."""
     if task.network_mode not in _SHARED_NAMESPACE_MODES:
         return
@@ -239,16 +249,16 @@ def _check_security(security: Security, network: NetworkMode) -> Iterator[Engine
             if name.upper().removeprefix("CAP_") not in CAPABILITIES:
                 message = f"there is no capability {name!r}"
                 yield EngineProblem((key,), message, "see `man 7 capabilities`")
-    for field, key, valid, words in _MODES:
+    for field, key, valid, choices in _NAMESPACE_MODE_RULES:
         mode = getattr(security, field)
         if mode and re.fullmatch(valid, mode) is None:
-            yield EngineProblem((key,), f"{mode!r} is not a mode", f"write {words}, or nothing")
+            yield EngineProblem((key,), f"{mode!r} is not a mode", f"write {choices}, or nothing")
     for option in security.security_opt:
-        if _SECURITY.fullmatch(option) is None:
+        if _SECURITY_OPT_PATTERN.fullmatch(option) is None:
             message = f"{option!r} is not a security option of Docker"
             yield EngineProblem(("security_opt",), message, "write it as no-new-privileges:true")
     for rule in security.device_cgroup_rules:
-        if _DEVICE_RULE.fullmatch(rule) is None:
+        if _DEVICE_CGROUP_RULE_PATTERN.fullmatch(rule) is None:
             message = f"{rule!r} is not a device rule"
             yield EngineProblem(("device_cgroup_rules",), message, "write it as `c 1:3 mr`")
     for name, _ in security.sysctls:
@@ -261,8 +271,8 @@ def _sysctl_problem(name: str, security: Security, network: NetworkMode) -> str:
     """Return why a sysctl cannot be set per container, or "" if it can."""
     name = name.replace("/", ".") if "." not in name.partition("/")[0] else name
     if name.startswith("net."):
-        is_own = network is not NetworkMode.HOST
-        return "" if is_own else "belongs to the node with network_mode: host"
+        has_own_namespace = network is not NetworkMode.HOST
+        return "" if has_own_namespace else "belongs to the node with network_mode: host"
     if name in IPC_SYSCTLS or name.startswith("fs.mqueue."):
         return "" if security.ipc_mode != "host" else "belongs to the node with ipc: host"
     if name == "kernel.domainname":
@@ -276,7 +286,7 @@ def _sysctl_problem(name: str, security: Security, network: NetworkMode) -> str:
 def _check_limits(limits: ResourceLimits) -> Iterator[EngineProblem]:
     memory, swap = limits.memory_bytes, limits.memory_swap_bytes
     if memory and memory < MEMORY_BYTES_MIN:
-        yield EngineProblem(_limit_path("memory"), f"{memory} bytes; the minimum is 6 MiB")
+        yield EngineProblem(_resource_limit_path("memory"), f"{memory} bytes; the minimum is 6 MiB")
     if swap and swap > 0 and not memory:
         yield EngineProblem(("memswap_limit",), "needs a memory limit", "add mem_limit")
     elif swap and memory and 0 < swap < memory:
@@ -284,7 +294,7 @@ def _check_limits(limits: ResourceLimits) -> Iterator[EngineProblem]:
         yield EngineProblem(("memswap_limit",), message, "raise it, or write -1")
     cpus = limits.cpu_millis
     if cpus and cpus < CPU_MILLIS_MIN:
-        yield EngineProblem(_limit_path("cpus"), f"{cpus / 1000:g}; the minimum is 0.01")
+        yield EngineProblem(_resource_limit_path("cpus"), f"{cpus / 1000:g}; the minimum is 0.01")
     for field, key in (("cpu_period_us", "cpu_period"), ("cpu_quota_us", "cpu_quota")):
         if cpus and (getattr(limits, field) or 0) > 0:
             yield EngineProblem((key,), "cannot be combined with cpus", "keep one of them")
@@ -299,7 +309,7 @@ def _check_limits(limits: ResourceLimits) -> Iterator[EngineProblem]:
     real_time = limits.cpu_rt_period_us, limits.cpu_rt_runtime_us
     if all(real_time) and (real_time[1] or 0) > (real_time[0] or 0):
         yield EngineProblem(("cpu_rt_runtime",), "is more than cpu_rt_period")
-    if limits.cpuset and _CPUSET.fullmatch(limits.cpuset) is None:
+    if limits.cpuset and _CPUSET_PATTERN.fullmatch(limits.cpuset) is None:
         message = f"{limits.cpuset!r} is not a list of CPUs"
         yield EngineProblem(("cpuset",), message, "write it as 0-3,7")
     if (limits.shm_size_bytes or 0) < 0:
@@ -308,7 +318,7 @@ def _check_limits(limits: ResourceLimits) -> Iterator[EngineProblem]:
     yield from _check_blkio(limits)
 
 
-def _limit_path(key: str) -> tuple[str, ...]:
+def _resource_limit_path(key: str) -> tuple[str, ...]:
     return ("deploy", "resources", "limits", key)
 
 
@@ -348,7 +358,7 @@ def _check_healthcheck(check: Healthcheck | None) -> Iterator[EngineProblem]:
 
 def _check_logging(logging: Logging) -> Iterator[EngineProblem]:
     """Yield invalid options of the `json-file` and `local` log drivers."""
-    if logging.driver not in _FILE_LOGS:
+    if logging.driver not in _FILE_LOG_DRIVERS:
         return
     options = dict(logging.options)
     for name in options.keys() - LOG_OPTIONS:
@@ -375,10 +385,10 @@ def _check_mount(mount: Mount) -> Iterator[tuple[str, str]]:
         yield "nothing can be mounted over the root of the container", "mount it at a folder"
     if mount.bind is not None and mount.bind.propagation not in PROPAGATIONS:
         yield f"there is no propagation {mount.bind.propagation!r}", "see `man 7 mount_namespaces`"
-    inside = mount.image_subpath or (mount.volume.subpath if mount.volume else "")
-    if inside.startswith("/") or ".." in inside.split("/"):
-        yield f"subpath {inside!r} leaves the volume", "name a folder inside it"
-    elif inside and mount.kind is MountKind.VOLUME and not mount.source:
+    subpath = mount.image_subpath or (mount.volume.subpath if mount.volume else "")
+    if subpath.startswith("/") or ".." in subpath.split("/"):
+        yield f"subpath {subpath!r} leaves the volume", "name a folder inside it"
+    elif subpath and mount.kind is MountKind.VOLUME and not mount.source:
         yield "subpath is not supported for anonymous volumes", "name the volume"
     for option in mount.tmpfs.options if mount.tmpfs else ():
         name, separator, _ = option.partition("=")

@@ -18,9 +18,9 @@ class Listeners(Generic[_T]):
         """Start empty."""
         self._by_address: dict[str, dict[_T, None]] = {}
 
-    def add(self, address: str, who: _T) -> None:
+    def add(self, address: str, listener: _T) -> None:
         """Add a listener; an empty address is the wildcard."""
-        self._by_address.setdefault(address, {})[who] = None
+        self._by_address.setdefault(address, {})[listener] = None
 
     def on(self, address: str) -> Iterator[_T]:
         """Yield the listeners that conflict with an address."""

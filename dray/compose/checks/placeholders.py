@@ -39,47 +39,53 @@ __all__ = ["placeholder_mistakes"]
 _DUMMY_ID: Final = "a" * ID_LENGTH
 # Budget of config and secret characters to expand (a few seconds of work), and the fixed cost per
 # file. Nodes find errors beyond it.
-_EXPANSION_BUDGET: Final = 8_388_608
-_COST_PER_FILE: Final = 4_096
+_EXPANSION_BUDGET_CHARACTERS: Final = 8_388_608
+_BUDGET_COST_PER_FILE: Final = 4_096
 
-_File: TypeAlias = ConfigSpec | SecretSpec
+_ConfigOrSecret: TypeAlias = ConfigSpec | SecretSpec
 
 
 def placeholder_mistakes(project: ProjectSpec) -> Iterator[tuple[Path, TemplateProblem]]:
     """Yield the first placeholder error of each path in the project."""
     errors: TemplateProblems = {}
     volumes = {volume.key: volume for volume in project.volumes}
-    files: dict[tuple[str, str], _File] = {
+    files: dict[tuple[str, str], _ConfigOrSecret] = {
         **{("configs", config.key): config for config in project.configs},
         **{("secrets", secret.key): secret for secret in project.secrets},
     }
-    tried = 0
+    budget_used = 0
     for service in project.services:
         container = service.task.container
         mounted = _mounted_volumes(container, volumes)
-        templates = [key for key in _files(container) if _is_file_template(files.get(key))]
+        templates = [
+            key for key in _mounted_file_paths(container) if _is_file_template(files.get(key))
+        ]
         if not container.placeholders:
-            errors |= _check_unflagged(service, mounted, templates)
+            errors |= _check_placeholders_flag(service, mounted, templates)
             continue
-        for values in _sample_tasks(project.name, service):
-            local: TemplateProblems = {}
-            filled = fill_container(container, values, local)
-            _add_mistakes(errors, ("services", service.name), local)
+        for values in _sample_task_placeholders(project.name, service):
+            new_errors: TemplateProblems = {}
+            filled = fill_container(container, values, new_errors)
+            _add_errors_with_prefix(errors, ("services", service.name), new_errors)
             for volume in mounted:
-                local = {}
-                fill_volume(volume, values, local)
-                _add_mistakes(errors, ("volumes", volume.key), local)
+                new_errors = {}
+                fill_volume(volume, values, new_errors)
+                _add_errors_with_prefix(errors, ("volumes", volume.key), new_errors)
             for path in templates:
-                tried += _COST_PER_FILE + len(files[path].content)
-                if tried <= _EXPANSION_BUDGET:
-                    _add_mistakes(errors, path, _check_content(files[path], files, filled, values))
+                budget_used += _BUDGET_COST_PER_FILE + len(files[path].content)
+                if budget_used <= _EXPANSION_BUDGET_CHARACTERS:
+                    _add_errors_with_prefix(
+                        errors, path, _check_file_template(files[path], files, filled, values)
+                    )
     yield from errors.items()
 
 
-def _add_mistakes(errors: TemplateProblems, above: Path, local: TemplateProblems) -> None:
+def _add_errors_with_prefix(
+    errors: TemplateProblems, prefix: Path, new_errors: TemplateProblems
+) -> None:
     """Add errors below a path prefix, keeping the first error of each path."""
-    for path, error in local.items():
-        errors.setdefault((*above, *path), error)
+    for path, error in new_errors.items():
+        errors.setdefault((*prefix, *path), error)
 
 
 def _mounted_volumes(
@@ -89,7 +95,7 @@ def _mounted_volumes(
     return [volumes[source] for source in sources if source in volumes]
 
 
-def _files(container: ContainerSpec) -> Iterable[tuple[str, str]]:
+def _mounted_file_paths(container: ContainerSpec) -> Iterable[tuple[str, str]]:
     """Return the paths of the configs and secrets that a container mounts."""
     return (
         *(("configs", config.source) for config in container.configs),
@@ -97,11 +103,11 @@ def _files(container: ContainerSpec) -> Iterable[tuple[str, str]]:
     )
 
 
-def _is_file_template(entry: _File | None) -> bool:
+def _is_file_template(entry: _ConfigOrSecret | None) -> bool:
     return entry is not None and bool(entry.template_driver) and not entry.external
 
 
-def _check_unflagged(
+def _check_placeholders_flag(
     service: ServiceSpec, mounted: Iterable[VolumeSpec], templates: Iterable[tuple[str, str]]
 ) -> TemplateProblems:
     """Report the templates that a service uses although its `placeholders` flag is unset.
@@ -121,7 +127,7 @@ def _check_unflagged(
     }
 
 
-def _sample_tasks(project: str, service: ServiceSpec) -> Iterator[Placeholders]:
+def _sample_task_placeholders(project: str, service: ServiceSpec) -> Iterator[Placeholders]:
     """Yield placeholder values for some sample tasks of a service."""
     last = max(service.replicas_most, 1)
     slots = [0] if service.mode.kind in GLOBAL_KINDS else sorted({1, min(2, last), last})
@@ -138,14 +144,14 @@ def _sample_tasks(project: str, service: ServiceSpec) -> Iterator[Placeholders]:
         )
 
 
-def _check_content(
-    entry: _File,
-    files: Mapping[tuple[str, str], _File],
+def _check_file_template(
+    entry: _ConfigOrSecret,
+    files: Mapping[tuple[str, str], _ConfigOrSecret],
     container: ContainerSpec,
     values: Placeholders,
 ) -> TemplateProblems:
     """Return the errors from expanding a config or secret for a task that mounts it."""
-    known: dict[str, dict[str, bytes]] = {}
+    contents: dict[str, dict[str, bytes]] = {}
     mounts: dict[str, tuple[FileMount, ...]] = {
         "secret": container.secrets,
         "config": container.configs,
@@ -156,6 +162,6 @@ def _check_content(
         used = [files[path] for path in paths if path in files]
         if function in functions and any(file.external for file in used):
             return {}  # its inputs are only in the cluster
-        known[function] = {file.key: file.content for file in used}
-    filled = fill_content(values, container, entry.content, known["secret"], known["config"])
+        contents[function] = {file.key: file.content for file in used}
+    filled = fill_content(values, container, entry.content, contents["secret"], contents["config"])
     return {(): filled} if isinstance(filled, TemplateProblem) else {}

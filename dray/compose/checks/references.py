@@ -29,12 +29,14 @@ def check_entries(tree: Map, problems: Problems) -> None:
         ("secrets", ("file", "environment")),
     ):
         for name, entry in (tree.get(section) or {}).items():
-            _check_source(entry, (section, name), keys, problems)
+            _check_content_source(entry, (section, name), keys, problems)
     for name, service in (tree.get("services") or {}).items():
         _check_service_entries(service, ("services", name), problems)
 
 
-def _check_source(entry: Map, path: Keys, keys: tuple[str, ...], problems: Problems) -> None:
+def _check_content_source(
+    entry: Map, path: Keys, keys: tuple[str, ...], problems: Problems
+) -> None:
     given = [key for key in keys if key in entry]
     listed = f"{', '.join(keys[:-1])} or {keys[-1]}"
     if len(given) > 1:
@@ -65,12 +67,12 @@ def _check_service_entries(service: Map, path: Keys, problems: Problems) -> None
         if watch.get("path") == "":
             where = (*path, "develop", "watch", index, "path")
             problems.add(watch.mark_of("path"), where, "must not be empty")
-    holder: Any = service
+    parent: Any = service
     for key in ("deploy", "resources", "reservations"):
-        holder = (holder or {}).get(key)
+        parent = (parent or {}).get(key)
     devices = [((*path, "gpus"), service.get("gpus"))]
     devices.append(
-        ((*path, "deploy", "resources", "reservations", "devices"), (holder or {}).get("devices"))
+        ((*path, "deploy", "resources", "reservations", "devices"), (parent or {}).get("devices"))
     )
     for where, requests in devices:
         for index, device in enumerate(requests or ()):
@@ -97,35 +99,39 @@ class _ReferenceChecker:
     def __init__(self, config: Map, disabled: frozenset[str], problems: Problems) -> None:
         self._config = config
         self._services: Mapping[str, Any] = config["services"]
-        self._disabled = disabled
+        self._disabled_services = disabled
         self._problems = problems
 
     def refuse(self, path: Keys, message: str, hint: str = "", node: Keys | None = None) -> None:
         self._problems.add(mark_at(self._config, path), path, message, hint, node)
 
-    def _is_lost(self, path: Keys, *keys: str) -> bool:
+    def _is_any_key_discarded(self, path: Keys, *keys: str) -> bool:
         """Return whether one of the keys of what is at a path was refused."""
         return any(self._problems.is_lost((*path, key)) for key in keys)
 
     def service(self, name: str, service: Map) -> None:
         path: Keys = ("services", name)
         is_empty = not (service.get("image") or service.get("provider") or "build" in service)
-        if is_empty and not self._is_lost(path, "image", "provider", "build"):
+        if is_empty and not self._is_any_key_discarded(path, "image", "provider", "build"):
             message = "has neither an image nor a build"
             self.refuse(path, message, "add `image:` or `build:`", (*path, "image"))
         self._build(service.get("build") or Map(None), service, (*path, "build"))
         self._check_references(name, service, path)
-        self._check_quantities(service, path)
-        self._check_mounts(service, path)
+        self._check_replicas_and_resources(service, path)
+        self._check_duplicate_mount_targets(service, path)
         test = (service.get("healthcheck") or {}).get("test")
         where: Keys = (*path, "healthcheck", "test")
-        is_started = not test or test[0] in ("CMD", "CMD-SHELL", "NONE")
-        if not is_started and self._problems.is_whole(where):
+        has_valid_prefix = not test or test[0] in ("CMD", "CMD-SHELL", "NONE")
+        if not has_valid_prefix and self._problems.is_whole(where):
             self.refuse(where, "must start with CMD, CMD-SHELL or NONE", "or write it as one text")
         for index, watch in enumerate((service.get("develop") or {}).get("watch") or ()):
             where = (*path, "develop", "watch", index)
-            is_bound = watch["action"] not in ("rebuild", "restart")
-            if is_bound and not watch.get("target") and not self._is_lost(where, "target"):
+            needs_target = watch["action"] not in ("rebuild", "restart")
+            if (
+                needs_target
+                and not watch.get("target")
+                and not self._is_any_key_discarded(where, "target")
+            ):
                 self.refuse(where, f"the action {watch['action']} needs a target")
 
     def _build(self, build: Map, service: Map, path: Keys) -> None:
@@ -137,59 +143,59 @@ class _ReferenceChecker:
                 where = (*path, "additional_contexts", key)
                 if target not in self._services:
                     self._report_undefined(where, "service", target, self._services)
-                elif "build" not in self._services[target] and not self._is_lost(
+                elif "build" not in self._services[target] and not self._is_any_key_discarded(
                     ("services", target), "build"
                 ):
                     self.refuse(where, f"service {target!r} has no `build:`")
         platforms = build.get("platforms")
         platform = service.get("platform")
-        is_whole = self._problems.is_whole((*path, "platforms"))
-        if platforms and platform and platform not in platforms and is_whole:
+        is_intact = self._problems.is_whole((*path, "platforms"))
+        if platforms and platform and platform not in platforms and is_intact:
             message = f"must include the service's platform {platform!r}"
             self.refuse((*path, "platforms"), message)
-        self._check_sources(build, "secrets", "secret", path)
+        self._check_file_references(build, "secrets", "secret", path)
 
-    def _report_undefined(self, path: Keys, what: str, name: str, known: Iterable[str]) -> None:
-        if what == "service" and name in self._disabled:
+    def _report_undefined(self, path: Keys, kind: str, name: str, known: Iterable[str]) -> None:
+        if kind == "service" and name in self._disabled_services:
             message = f"service {name!r} is not enabled: none of its profiles is active"
             self.refuse(path, message, "activate it with --profile")
             return
-        if self._problems.is_lost((f"{what}s", name)):
+        if self._problems.is_lost((f"{kind}s", name)):
             self._problems.refuse(path)  # the target was rejected, which is already reported
             return
-        hint = did_you_mean(name, known) or (f"define it under `{what}s:`" if what else "")
-        self.refuse(path, f"there is no {what} {name!r}", hint)
+        hint = did_you_mean(name, known) or (f"define it under `{kind}s:`" if kind else "")
+        self.refuse(path, f"there is no {kind} {name!r}", hint)
 
-    def _check_sources(self, holder: Map, key: str, what: str, path: Keys) -> None:
+    def _check_file_references(self, parent: Map, key: str, kind: str, path: Keys) -> None:
         known = self._config.get(key) or {}
-        for index, mount in enumerate(holder.get(key) or ()):
+        for index, mount in enumerate(parent.get(key) or ()):
             if mount.get("source") not in known:
-                self._report_undefined((*path, key, index), what, mount.get("source", ""), known)
+                self._report_undefined((*path, key, index), kind, mount.get("source", ""), known)
 
     def _check_references(self, name: str, service: Map, path: Keys) -> None:
         networks = service.get("networks") or {}
         mode = service.get("network_mode", "")
         if mode and networks:
             self.refuse((*path, "network_mode"), "cannot be combined with networks")
-        for section, what in (("networks", "network"), ("models", "model")):
+        for section, kind in (("networks", "network"), ("models", "model")):
             known = self._config.get(section) or {}
             for key in service.get(section) or ():
                 if key not in known:
-                    self._report_undefined((*path, section, key), what, key, known)
-        self._check_sources(service, "configs", "config", path)
-        self._check_sources(service, "secrets", "secret", path)
+                    self._report_undefined((*path, section, key), kind, key, known)
+        self._check_file_references(service, "configs", "config", path)
+        self._check_file_references(service, "secrets", "secret", path)
         volumes = self._config.get("volumes") or {}
         for index, mount in enumerate(service.get("volumes") or ()):
             source = mount.get("source")
             if mount["type"] == "volume" and source and source not in volumes:
                 self._report_undefined((*path, "volumes", index), "volume", source, volumes)
         for key, dependency in (service.get("depends_on") or {}).items():
-            is_optional = key in self._disabled and not dependency["required"]
+            is_optional = key in self._disabled_services and not dependency["required"]
             if key not in self._services and not is_optional:
                 others = (service for service in self._services if service != name)
                 self._report_undefined((*path, "depends_on", key), "service", key, others)
 
-    def _check_quantities(self, service: Map, path: Keys) -> None:
+    def _check_replicas_and_resources(self, service: Map, path: Keys) -> None:
         deploy = service.get("deploy")
         scale = service.get("scale")
         replicas = None if deploy is None else deploy.get("replicas")
@@ -200,7 +206,7 @@ class _ReferenceChecker:
                 where = (*path, key) if key == "scale" else (*path, "deploy", "replicas")
                 self.refuse(where, f"must be 0 or more, not {value}")
         resources = {} if deploy is None else deploy["resources"]
-        for key, holder, inner in (
+        for key, parent, inner in (
             ("cpus", "limits", "cpus"),
             ("mem_limit", "limits", "memory"),
             ("mem_reservation", "reservations", "memory"),
@@ -208,13 +214,13 @@ class _ReferenceChecker:
         ):
             if (
                 service.get(key)
-                and holder in resources
-                and resources[holder].get(inner) != service[key]
+                and parent in resources
+                and resources[parent].get(inner) != service[key]
             ):
-                message = f"differs from deploy.resources.{holder}.{inner}"
+                message = f"differs from deploy.resources.{parent}.{inner}"
                 self.refuse((*path, key), message, "set only one of them")
 
-    def _check_mounts(self, service: Map, path: Keys) -> None:
+    def _check_duplicate_mount_targets(self, service: Map, path: Keys) -> None:
         taken: dict[str, Keys] = {}
         targets: list[tuple[Keys, str]] = [
             ((*path, "tmpfs", index), entry.partition(":")[0])
@@ -232,29 +238,29 @@ class _ReferenceChecker:
 
     def cycles(self) -> None:
         """Report cycles of dependencies, each once."""
-        done: set[str] = set()
+        visited: set[str] = set()
         for start in sorted(self._services):
-            if start not in done:
-                self._find_cycles_from(start, done)
+            if start not in visited:
+                self._find_cycles_from(start, visited)
 
-    def _find_cycles_from(self, start: str, done: set[str]) -> None:
-        trail: dict[str, Iterator[str]] = {
+    def _find_cycles_from(self, start: str, visited: set[str]) -> None:
+        stack: dict[str, Iterator[str]] = {
             start: self._dependencies_of(start)
         }  # from `start` to where we are
-        while trail:
-            name = next(reversed(trail))
-            step = next(trail[name], None)
+        while stack:
+            name = next(reversed(stack))
+            step = next(stack[name], None)
             if step is None:
-                del trail[name]
-                done.add(name)
-            elif step in trail:
-                names = list(trail)
+                del stack[name]
+                visited.add(name)
+            elif step in stack:
+                names = list(stack)
                 cycle = [*names[names.index(step) :], step]
                 shown = " -> ".join(cycle if len(cycle) < 12 else [*cycle[:10], "…", cycle[-1]])
                 path = ("services", name, "depends_on", step)
                 self.refuse(path, f"services depend on one another in a cycle: {shown}")
-            elif step not in done:
-                trail[step] = self._dependencies_of(step)
+            elif step not in visited:
+                stack[step] = self._dependencies_of(step)
 
     def _dependencies_of(self, name: str) -> Iterator[str]:
         depends = self._services[name].get("depends_on") or {}

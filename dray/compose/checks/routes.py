@@ -12,14 +12,16 @@ __all__ = ["Clash", "clashes", "route_problem"]
 
 _PORT_MAX: Final = 65_535
 _HOST_LENGTH_MAX: Final = 253  # RFC 1035
-_LABEL: Final = "[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
-_HOST: Final = re.compile(rf"(\*\.)?{_LABEL}(\.{_LABEL})*")
-_PATH: Final = re.compile(r"(/[A-Za-z0-9._~!$&'()+,;=:@%-]+)*")  # nothing that the proxy expands
-_USER: Final = re.compile(r"[A-Za-z0-9._@+-]{1,64}")
+_DNS_LABEL_PATTERN: Final = "[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"
+_HOST_NAME_PATTERN: Final = re.compile(rf"(\*\.)?{_DNS_LABEL_PATTERN}(\.{_DNS_LABEL_PATTERN})*")
+_PATH_PREFIX_PATTERN: Final = re.compile(
+    r"(/[A-Za-z0-9._~!$&'()+,;=:@%-]+)*"
+)  # nothing that the proxy expands
+_USER_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9._@+-]{1,64}")
 # Each step of the cost doubles a proxy's time per password check: 14 takes a second.
-_BCRYPT: Final = re.compile(r"\$2[aby]\$(0[4-9]|1[0-4])\$[./A-Za-z0-9]{53}")
-_HEADER: Final = re.compile(r"[A-Za-z0-9-]{1,64}")
-_HEADER_VALUE: Final = re.compile(r"[ -z|~]{0,4096}")  # ASCII without braces
+_BCRYPT_HASH_PATTERN: Final = re.compile(r"\$2[aby]\$(0[4-9]|1[0-4])\$[./A-Za-z0-9]{53}")
+_HEADER_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9-]{1,64}")
+_HEADER_VALUE_PATTERN: Final = re.compile(r"[ -z|~]{0,4096}")  # ASCII without braces
 _TIMEOUT_S_MAX: Final = 86_400.0
 
 
@@ -45,38 +47,38 @@ def clashes(services: Iterable[tuple[str, ServiceSpec]]) -> Iterator[Clash]:
     Args:
         services: Names, as messages have them, and services.
     """
-    taken: dict[tuple[str, str], tuple[str, set[IngressScheme]]] = {}
+    owners: dict[tuple[str, str], tuple[str, set[IngressScheme]]] = {}
     for name, service in services:
         for position, route in enumerate(service.dray.ingress):
             for host, path in route.claims:
-                owner, schemes = taken.setdefault((host, path), (name, set()))
+                owner, schemes = owners.setdefault((host, path), (name, set()))
                 if owner != name or route.scheme in schemes:
-                    how = (
+                    usage = (
                         "used twice by this service"
                         if owner == name
                         else f"already used by {owner}"
                     )
-                    yield Clash(name, position, f"{host}{path} is {how}")
+                    yield Clash(name, position, f"{host}{path} is {usage}")
                 schemes.add(route.scheme)
 
 
 def route_problem(route: IngressRoute) -> tuple[str, str] | None:
     """Return the message and hint for an invalid route, or None if it is valid."""
     for host in route.hosts:
-        is_host = _HOST.fullmatch(host) and len(host) <= _HOST_LENGTH_MAX
+        is_host = _HOST_NAME_PATTERN.fullmatch(host) and len(host) <= _HOST_LENGTH_MAX
         if not is_host or host.rpartition(".")[2].isdecimal():
             hint = "" if host.isascii() else "write it as browsers send it: xn--…"
             return f"{host!r} is not a host name", hint
     if not 1 <= route.port <= _PORT_MAX:
         return f"{route.port} is not a port", f"a port is 1 to {_PORT_MAX}"
-    if _PATH.fullmatch(route.path) is None:
+    if _PATH_PREFIX_PATTERN.fullmatch(route.path) is None:
         return f"{route.path!r} is not a path prefix", "write it as /shop/images"
     if route.certificate and route.scheme is not IngressScheme.HTTPS:
         return "a certificate needs https", "remove one of them"
-    return _option_problem(route)
+    return _route_option_problem(route)
 
 
-def _option_problem(route: IngressRoute) -> tuple[str, str] | None:
+def _route_option_problem(route: IngressRoute) -> tuple[str, str] | None:
     """Return the message and hint for a route's invalid option, or None.
 
     Caddy expands placeholders in braces, even to file contents, so no value may contain any.
@@ -84,13 +86,16 @@ def _option_problem(route: IngressRoute) -> tuple[str, str] | None:
     if route.redirect_from and route.host[0] == "*":
         return "redirect_from needs one name to redirect to", "write the host without *."
     for name, password in route.users:
-        if _USER.fullmatch(name) is None:
+        if _USER_NAME_PATTERN.fullmatch(name) is None:
             return f"{name!r} is not the name of a user", ""
-        if _BCRYPT.fullmatch(password) is None:
+        if _BCRYPT_HASH_PATTERN.fullmatch(password) is None:
             hint = "create one with `htpasswd -nB NAME`, and write each $ as $$"
             return f"the password of {name} is not a bcrypt hash of cost 4 to 14", hint
     for name, value in route.headers:
-        if _HEADER.fullmatch(name) is None or _HEADER_VALUE.fullmatch(value) is None:
+        if (
+            _HEADER_NAME_PATTERN.fullmatch(name) is None
+            or _HEADER_VALUE_PATTERN.fullmatch(value) is None
+        ):
             return f"{name!r} is not a header, or has an invalid value", ""
     if not (route.body_bytes_max >= 0 and 0 <= route.timeout_s <= _TIMEOUT_S_MAX):
         return "body_max or timeout is out of range", f"a timeout is {_TIMEOUT_S_MAX:g} s at most"

@@ -48,9 +48,9 @@ def extend_services(session: Session, source: Source, environment: Mapping[str, 
     Raises:
         Refused: A file cannot be read, or services extend one another in a cycle.
     """
-    extension = _ExtendsResolver(session, environment)
+    resolver = _ExtendsResolver(session, environment)
     for name in list(source.services):
-        extension.extended(source, name, ())
+        resolver.extended(source, name, ())
 
 
 class _ExtendsResolver:
@@ -61,18 +61,20 @@ class _ExtendsResolver:
         self._environment = environment
         self._sources: dict[str, Source] = {}
 
-    def extended(self, source: Source, name: str, trail: tuple[tuple[str, str], ...]) -> Map | None:
+    def extended(
+        self, source: Source, name: str, ancestors: tuple[tuple[str, str], ...]
+    ) -> Map | None:
         """Return a service merged with its base; None if it is empty or not a mapping."""
         service = source.services.get(name)
         if not isinstance(service, Map):
             return None
-        self._prepare(source, service, name)
+        self._expand_and_resolve_paths(source, service, name)
         extends = service.get("extends")
         reference = extends.get("service") if isinstance(extends, Map) else extends
         file = extends.get("file") if isinstance(extends, Map) else None
         if not isinstance(reference, str) or not isinstance(file, str | None):
             return service  # nothing to extend, or the structural check reports it
-        base = self._resolve_base(source, service, name, reference, file, trail)
+        base = self._resolve_base(source, service, name, reference, file, ancestors)
         service.drop("extends")
         if base is None:
             self._session.problems.mark_incomplete(("services", name))
@@ -98,18 +100,18 @@ class _ExtendsResolver:
         name: str,
         reference: str,
         file: str | None,
-        trail: tuple[tuple[str, str], ...],
+        ancestors: tuple[tuple[str, str], ...],
     ) -> Map | None:
         """Return the base service, with its own `extends` resolved."""
         problems = self._session.problems
         mark = service.mark_of("extends")
         where: Keys = ("services", name, "extends")
-        here = (source.path, name)
-        if here in trail or len(trail) >= CHAIN_MAX:
-            names = [service_name for _, service_name in (*trail, here)]
+        current = (source.path, name)
+        if current in ancestors or len(ancestors) >= CHAIN_MAX:
+            names = [service_name for _, service_name in (*ancestors, current)]
             message = f"services extend one another more than {CHAIN_MAX} deep"
-            if here in trail:
-                shown = " -> ".join(names[trail.index(here) :])
+            if current in ancestors:
+                shown = " -> ".join(names[ancestors.index(current) :])
                 message = f"services extend one another in a cycle: {shown}"
             problems.add(mark, where, message)
             raise Refused
@@ -118,7 +120,7 @@ class _ExtendsResolver:
             path = absolute(file, source.folder, self._session.home)
             if path != source.path or not source.is_main:
                 try:
-                    other = self._load_source(path, service, where)
+                    other = self._load_base_file(path, service, where)
                 except UnreadableFile:
                     return None
         if reference not in other.services:
@@ -127,18 +129,18 @@ class _ExtendsResolver:
                 message = f"there is no service {reference!r} in {other.path}"
                 problems.add(mark, where, message, hint)
             return None
-        base = self.extended(other, reference, (*trail, here))
+        base = self.extended(other, reference, (*ancestors, current))
         extended: Keys = ("services", reference)
-        is_whole = problems.is_whole(extended) and not problems.is_lost(extended)
-        if other.is_partial or not is_whole:
+        is_intact = problems.is_whole(extended) and not problems.is_lost(extended)
+        if other.is_partial or not is_intact:
             problems.mark_incomplete(("services", name))
         return base
 
-    def _load_source(self, path: str, service: Map, where: Keys) -> Source:
+    def _load_base_file(self, path: str, service: Map, where: Keys) -> Source:
         """Return a file that is read only to extend its services."""
-        known = self._sources.get(path)
-        if known is not None:
-            return known
+        cached = self._sources.get(path)
+        if cached is not None:
+            return cached
         session, mark = self._session, service.mark_of("extends")
         tree = Map(None)
         resets: list[Keys] = []
@@ -163,7 +165,7 @@ class _ExtendsResolver:
         self._sources[path] = source
         return source
 
-    def _prepare(self, source: Source, service: Map, name: str) -> None:
+    def _expand_and_resolve_paths(self, source: Source, service: Map, name: str) -> None:
         """Expand the short syntax and resolve the paths of a service from another file."""
         if source.is_main or name in source.ready:
             return

@@ -25,7 +25,7 @@ from dray.compose.session import Session
 __all__ = ["Scope", "load_tree"]
 
 INCLUDES_MAX: Final = 20  # files that include one another in a row
-_IMPORTED: Final = ("services", "volumes", "networks", "secrets", "configs", "models")
+_INCLUDED_SECTIONS: Final = ("services", "volumes", "networks", "secrets", "configs", "models")
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class Scope:
 
 
 @dataclass(slots=True)
-class _File:
+class _FileDocument:
     path: str
     scope: Scope
     document: Document
@@ -73,18 +73,18 @@ def load_tree(
     tree = Map(None)
     for path in paths:
         for document in session.documents(path, mark, where):
-            tree = _merge_document(session, tree, _File(path, scope, document))
+            tree = _merge_document(session, tree, _FileDocument(path, scope, document))
     schedule_jobs(session, tree)
     fill_defaults(tree)
     check_entries(tree, problems)
     problems.settle(tree)
     resolve_paths(session, tree, scope.folder)
     problems.settle(tree)
-    _resolve_variables(session, tree, scope.environment)
+    _fill_values_from_environment(session, tree, scope.environment)
     return tree
 
 
-def _merge_document(session: Session, tree: Map, file: _File) -> Map:
+def _merge_document(session: Session, tree: Map, file: _FileDocument) -> Map:
     """Merge one more document into a tree."""
     root, problems = file.document.root, session.problems
     if not isinstance(root, Map):
@@ -98,7 +98,7 @@ def _merge_document(session: Session, tree: Map, file: _File) -> Map:
         session.interpolate(root, file.scope.environment)
         problems.settle(root)
     add_jobs(session, file.document)
-    _include(session, root, file)
+    _resolve_includes(session, root, file)
     reset(tree, file.document.resets)
     services = root.get("services")
     if "services" in root and not isinstance(services, Map):
@@ -122,7 +122,7 @@ def _merge_document(session: Session, tree: Map, file: _File) -> Map:
 # ---- include -------------------------------------------------------------------------------------
 
 
-def _include(session: Session, root: Map, file: _File) -> None:
+def _resolve_includes(session: Session, root: Map, file: _FileDocument) -> None:
     """Load what a document includes and add its entries to the document."""
     if root.get("include") is None:
         root.drop("include")
@@ -135,11 +135,11 @@ def _include(session: Session, root: Map, file: _File) -> None:
         mark = entries.mark_of(index)
         where: Keys = ("include", index)
         try:
-            imported = _load_included(session, entry, file, mark, where)
+            imported = _load_included_project(session, entry, file, mark, where)
         except UnreadableFile:
             _mark_sections_incomplete(session)
             continue
-        for section in _IMPORTED:
+        for section in _INCLUDED_SECTIONS:
             if isinstance(imported.get(section), Map):
                 _import_section(session, imported, root, section, file)
     root.drop("include")
@@ -147,12 +147,12 @@ def _include(session: Session, root: Map, file: _File) -> None:
 
 def _mark_sections_incomplete(session: Session) -> None:
     """Note that anything may be defined in a file that cannot be included."""
-    for section in _IMPORTED:
+    for section in _INCLUDED_SECTIONS:
         session.problems.mark_incomplete((section,))
 
 
-def _load_included(
-    session: Session, entry: str | Map, file: _File, mark: Mark | None, where: Keys
+def _load_included_project(
+    session: Session, entry: str | Map, file: _FileDocument, mark: Mark | None, where: Keys
 ) -> Map:
     scope, home = file.scope, session.home
     details = entry if isinstance(entry, Map) else Map(mark)
@@ -190,7 +190,9 @@ def _as_list(value: object) -> list[str]:
     return [value] if isinstance(value, str) else list(value)  # type: ignore[call-overload]
 
 
-def _import_section(session: Session, imported: Map, root: Map, section: str, file: _File) -> None:
+def _import_section(
+    session: Session, imported: Map, root: Map, section: str, file: _FileDocument
+) -> None:
     """Add one section of an included project; the including document wins."""
     if root.get(section) is None:
         root.put(section, Map(imported.mark_of(section)), imported.mark_of(section))
@@ -211,7 +213,9 @@ def _import_section(session: Session, imported: Map, root: Map, section: str, fi
 # ---- variables without a value -------------------------------------------------------------------
 
 
-def _resolve_variables(session: Session, tree: Map, environment: Mapping[str, str]) -> None:
+def _fill_values_from_environment(
+    session: Session, tree: Map, environment: Mapping[str, str]
+) -> None:
     """Give `- NAME` entries and configs and secrets from variables their values."""
     for service in (tree.get("services") or {}).values():
         values = service.get("environment")

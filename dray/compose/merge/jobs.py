@@ -14,7 +14,7 @@ from dray.model import ONLY_BY_HAND
 
 __all__ = ["add_jobs", "schedule_jobs"]
 
-_KEY = "x-dray"
+_X_DRAY_KEY = "x-dray"
 
 
 def add_jobs(session: Session, document: Document) -> None:
@@ -35,14 +35,14 @@ def add_jobs(session: Session, document: Document) -> None:
             continue
         services.take(name, jobs)
         session.jobs.add(name)
-        _take_triggers(session, services[name], name)
+        _convert_triggers_to_schedule(session, services[name], name)
     root.drop("jobs")
     document.resets += [
         ("services", *path[1:]) for path in document.resets if path[:1] == ("jobs",)
     ]
 
 
-def _take_triggers(session: Session, job: Map, name: str) -> None:
+def _convert_triggers_to_schedule(session: Session, job: Map, name: str) -> None:
     triggers = job.get("triggers")
     if isinstance(triggers, Map):
         if triggers.get("manual") in (False, "false"):
@@ -50,10 +50,10 @@ def _take_triggers(session: Session, job: Map, name: str) -> None:
             path = ("jobs", name, "triggers", "manual")
             session.problems.add(triggers.mark_of("manual"), path, message, "remove it")
         if triggers.get("schedule"):
-            extensions = job.get(_KEY)
+            extensions = job.get(_X_DRAY_KEY)
             if extensions is None:
                 extensions = Map(job.mark_of("triggers"))
-                job.put(_KEY, extensions, job.mark_of("triggers"), job.key_mark("triggers"))
+                job.put(_X_DRAY_KEY, extensions, job.mark_of("triggers"), job.key_mark("triggers"))
             if isinstance(extensions, Map) and "schedule" in extensions:
                 path, mark = ("jobs", name, "triggers", "schedule"), triggers.mark_of("schedule")
                 message = "conflicts with x-dray.schedule, which also sets the time"
@@ -72,9 +72,9 @@ def schedule_jobs(session: Session, tree: Map) -> None:
         job = services.get(name)
         if not isinstance(job, Map):
             continue
-        extensions = job.get(_KEY)
+        extensions = job.get(_X_DRAY_KEY)
         if extensions is None:
             extensions = Map(job.mark)
-            job.put(_KEY, extensions, job.mark)
+            job.put(_X_DRAY_KEY, extensions, job.mark)
         if isinstance(extensions, Map) and "schedule" not in extensions:
             extensions.put("schedule", ONLY_BY_HAND, job.mark)

@@ -24,7 +24,7 @@ __all__ = [
     "reset",
 ]
 
-_Rule: TypeAlias = Callable[[Any, Any, Keys, Problems], Any]
+_MergeFunction: TypeAlias = Callable[[Any, Any, Keys, Problems], Any]
 
 
 def merge(base: Map, over: Map, problems: Problems) -> Map:
@@ -50,10 +50,10 @@ def _merge_mappings(base: Map, over: Map, path: Keys, problems: Problems) -> Map
             base.take(key, over)
             continue
         inner = (*path, key)
-        rule = _rule_at(inner)
+        rule = _merge_function_at(inner)
         old = base[key]
         if rule is not None:
-            merged = rule(_Operand(base, key), _Operand(over, key), inner, problems)
+            merged = rule(_MergeOperand(base, key), _MergeOperand(over, key), inner, problems)
         elif value is None:
             continue
         elif isinstance(old, Map) and isinstance(value, Map):
@@ -74,28 +74,32 @@ def _merge_mappings(base: Map, over: Map, path: Keys, problems: Problems) -> Map
     return base
 
 
-class _Operand:
+class _MergeOperand:
     """One operand of a merge, with its source position."""
 
     __slots__ = ("mark", "value")
 
-    def __init__(self, holder: Map, key: str) -> None:
-        self.value = holder[key]
-        self.mark: Mark | None = holder.mark_of(key)
+    def __init__(self, parent: Map, key: str) -> None:
+        self.value = parent[key]
+        self.mark: Mark | None = parent.mark_of(key)
 
 
-def _replace(_base: _Operand, over: _Operand, _path: Keys, _problems: Problems) -> Any:
+def _merge_by_replacing(
+    _base: _MergeOperand, over: _MergeOperand, _path: Keys, _problems: Problems
+) -> Any:
     return over.value
 
 
-def _concatenate(base: _Operand, over: _Operand, _path: Keys, _problems: Problems) -> Any:
+def _concatenate(base: _MergeOperand, over: _MergeOperand, _path: Keys, _problems: Problems) -> Any:
     first, second = _as_list(base), _as_list(over)
     first.extend(second)
     first.marks.extend(second.marks)
     return first
 
 
-def _concatenate_unique(base: _Operand, over: _Operand, _path: Keys, _problems: Problems) -> Any:
+def _concatenate_unique(
+    base: _MergeOperand, over: _MergeOperand, _path: Keys, _problems: Problems
+) -> Any:
     first = _as_list(base)
     for index, item in enumerate(second := _as_list(over)):
         if item not in first:
@@ -103,12 +107,12 @@ def _concatenate_unique(base: _Operand, over: _Operand, _path: Keys, _problems: 
     return first
 
 
-def _as_list(side: _Operand) -> Seq:
+def _as_list(operand: _MergeOperand) -> Seq:
     """Return `KEY=value` items for a mapping, one item for a string, a list as it is."""
-    value = side.value
+    value = operand.value
     if isinstance(value, Seq):
         return value
-    result = Seq(side.mark)
+    result = Seq(operand.mark)
     if isinstance(value, Map):
         for key in sorted(value):
             inner, mark = value[key], value.mark_of(key)
@@ -118,16 +122,16 @@ def _as_list(side: _Operand) -> Seq:
                 for item in inner if isinstance(inner, Seq) else [inner]:
                     result.add(f"{key}={scalar_text(item)}", mark)
     elif isinstance(value, str):
-        result.add(value, side.mark)
+        result.add(value, operand.mark)
     return result
 
 
-def _as_map(side: _Operand, default: dict[str, Any] | None) -> Map:
+def _as_map(operand: _MergeOperand, default: dict[str, Any] | None) -> Map:
     """Return a mapping for a list of names, each with the default value."""
-    value = side.value
+    value = operand.value
     if isinstance(value, Map):
         return value
-    result = Map(side.mark)
+    result = Map(operand.mark)
     if isinstance(value, Seq):
         for index, name in enumerate(value):
             mark = value.mark_of(index)
@@ -135,25 +139,27 @@ def _as_map(side: _Operand, default: dict[str, Any] | None) -> Map:
     return result
 
 
-def _by_name(default: dict[str, Any] | None) -> _Rule:
-    def merge_by_name(base: _Operand, over: _Operand, path: Keys, problems: Problems) -> Any:
+def _make_merge_by_name(default: dict[str, Any] | None) -> _MergeFunction:
+    def merge_by_name(
+        base: _MergeOperand, over: _MergeOperand, path: Keys, problems: Problems
+    ) -> Any:
         return _merge_mappings(_as_map(base, default), _as_map(over, default), path, problems)
 
     return merge_by_name
 
 
-def _merge_build(base: _Operand, over: _Operand, path: Keys, problems: Problems) -> Any:
-    def long(side: _Operand) -> Map:
-        if isinstance(side.value, str):
-            result = Map(side.mark)
-            result.put("context", side.value, side.mark, side.mark)
+def _merge_build(base: _MergeOperand, over: _MergeOperand, path: Keys, problems: Problems) -> Any:
+    def to_long_syntax(operand: _MergeOperand) -> Map:
+        if isinstance(operand.value, str):
+            result = Map(operand.mark)
+            result.put("context", operand.value, operand.mark, operand.mark)
             return result
-        return side.value if isinstance(side.value, Map) else Map(side.mark)
+        return operand.value if isinstance(operand.value, Map) else Map(operand.mark)
 
-    return _merge_mappings(long(base), long(over), path, problems)
+    return _merge_mappings(to_long_syntax(base), to_long_syntax(over), path, problems)
 
 
-def _merge_logging(base: _Operand, over: _Operand, path: Keys, problems: Problems) -> Any:
+def _merge_logging(base: _MergeOperand, over: _MergeOperand, path: Keys, problems: Problems) -> Any:
     old, new = base.value, over.value
     if not isinstance(old, Map) or not isinstance(new, Map):
         return old if new is None else new
@@ -162,7 +168,9 @@ def _merge_logging(base: _Operand, over: _Operand, path: Keys, problems: Problem
     return _merge_mappings(old, new, path, problems)
 
 
-def _merge_pools(base: _Operand, over: _Operand, path: Keys, problems: Problems) -> Any:
+def _merge_ipam_pools(
+    base: _MergeOperand, over: _MergeOperand, path: Keys, problems: Problems
+) -> Any:
     """Return the later address pools, each merged over the earlier one of its subnet.
 
     Earlier pools of other subnets are dropped, as Docker Compose does.
@@ -178,42 +186,42 @@ def _merge_pools(base: _Operand, over: _Operand, path: Keys, problems: Problems)
     return result if over.value else base.value
 
 
-_STARTED: Final = {"condition": "service_started", "required": True}
-_RULES: Final[dict[MergeRule, _Rule]] = {
-    "replace": _replace,
+_DEFAULT_DEPENDENCY: Final = {"condition": "service_started", "required": True}
+_MERGE_FUNCTIONS_BY_RULE: Final[dict[MergeRule, _MergeFunction]] = {
+    "replace": _merge_by_replacing,
     "concatenate": _concatenate,
     "concatenate unique": _concatenate_unique,
-    "by name": _by_name(None),
-    "dependencies": _by_name(_STARTED),
+    "by name": _make_merge_by_name(None),
+    "dependencies": _make_merge_by_name(_DEFAULT_DEPENDENCY),
     "build": _merge_build,
     "logging": _merge_logging,
-    "pools": _merge_pools,
+    "pools": _merge_ipam_pools,
 }
 
 
-def _rule_at(path: Keys) -> _Rule | None:
+def _merge_function_at(path: Keys) -> _MergeFunction | None:
     kind = find_type(path)
-    return None if kind is None or kind.merge is None else _RULES[kind.merge]
+    return None if kind is None or kind.merge is None else _MERGE_FUNCTIONS_BY_RULE[kind.merge]
 
 
 def reset(tree: Any, paths: list[Keys]) -> None:
     """Remove the values at paths that a later file tagged `!reset` or `!override`."""
     for path in paths:
-        holder = tree
+        parent = tree
         for part in path[:-1]:
-            holder = holder.get(part) if isinstance(holder, Map) and isinstance(part, str) else None
-        if isinstance(holder, Map) and isinstance(path[-1], str):
-            holder.drop(path[-1])
+            parent = parent.get(part) if isinstance(parent, Map) and isinstance(part, str) else None
+        if isinstance(parent, Map) and isinstance(path[-1], str):
+            parent.drop(path[-1])
 
 
 # ---- lists whose items replace one another -------------------------------------------------------
 
 
-def _by_key(item: Any) -> object:
+def _key_of_assignment(item: Any) -> object:
     return item.partition("=")[0] if isinstance(item, str) else None
 
 
-def _by_target(item: Any) -> object:
+def _key_of_volume(item: Any) -> object:
     if isinstance(item, Map):
         return item.get("target")
     try:
@@ -222,14 +230,14 @@ def _by_target(item: Any) -> object:
         return None
 
 
-def _by_device_target(item: Any) -> object:
+def _key_of_device(item: Any) -> object:
     if isinstance(item, Map):
         return item.get("target")
     parts = item.split(":") if isinstance(item, str) else []
     return (parts[1] if len(parts) > 1 else parts[0]) if parts else None
 
 
-def _by_mount(directory: str) -> Callable[[Any], object]:
+def _make_file_mount_key(directory: str) -> Callable[[Any], object]:
     def key(item: Any) -> object:
         if isinstance(item, str):
             return f"{directory}/{item}"
@@ -240,7 +248,7 @@ def _by_mount(directory: str) -> Callable[[Any], object]:
     return key
 
 
-def _by_port(item: Any) -> object:
+def _key_of_port(item: Any) -> object:
     if not isinstance(item, Map):
         return str(item)
     published = item.get("published")
@@ -252,67 +260,71 @@ def _by_port(item: Any) -> object:
     )
 
 
-def _by_path(item: Any) -> object:
+def _key_of_env_file(item: Any) -> object:
     return item.get("path") if isinstance(item, Map) else item
 
 
-def _by_text(item: Any) -> object:
+def _key_of_scalar(item: Any) -> object:
     return scalar_text(item) if not isinstance(item, Map | Seq) else None
 
 
-_ITEM_KEYS: Final[dict[ItemKey, Callable[[Any], object]]] = {
-    "key": _by_key,
-    "text": _by_text,
-    "path": _by_path,
-    "port": _by_port,
-    "volume": _by_target,
-    "device": _by_device_target,
-    "config": _by_mount(""),
-    "secret": _by_mount("/run/secrets"),
+_ITEM_KEY_FUNCTIONS: Final[dict[ItemKey, Callable[[Any], object]]] = {
+    "key": _key_of_assignment,
+    "text": _key_of_scalar,
+    "path": _key_of_env_file,
+    "port": _key_of_port,
+    "volume": _key_of_volume,
+    "device": _key_of_device,
+    "config": _make_file_mount_key(""),
+    "secret": _make_file_mount_key("/run/secrets"),
 }
-_LISTS: Final = {path: _ITEM_KEYS[kind.item_key] for path, kind in walk_types() if kind.item_key}
-_SERVICE_LISTS: Final = {path[2:]: key for path, key in _LISTS.items() if path[0] == "services"}
+_KEY_FUNCTIONS_BY_LIST_PATH: Final = {
+    path: _ITEM_KEY_FUNCTIONS[kind.item_key] for path, kind in walk_types() if kind.item_key
+}
+_KEY_FUNCTIONS_BY_SERVICE_LIST_PATH: Final = {
+    path[2:]: key for path, key in _KEY_FUNCTIONS_BY_LIST_PATH.items() if path[0] == "services"
+}
 
 
 def deduplicate_lists(tree: Map) -> None:
     """Deduplicate lists: a later item replaces an earlier one with the same key."""
-    for path, key in _LISTS.items():
+    for path, key in _KEY_FUNCTIONS_BY_LIST_PATH.items():
         _deduplicate_at(tree, path, key)
 
 
 def deduplicate_service_lists(service: Map) -> None:
     """Deduplicate the lists of one service."""
-    for path, key in _SERVICE_LISTS.items():
+    for path, key in _KEY_FUNCTIONS_BY_SERVICE_LIST_PATH.items():
         _deduplicate_at(service, path, key)
 
 
-def _deduplicate_at(holder: Any, path: tuple[str, ...], key: Callable[[Any], object]) -> None:
+def _deduplicate_at(parent: Any, path: tuple[str, ...], key: Callable[[Any], object]) -> None:
     """Deduplicate the lists at a path, in which `*` stands for every name."""
     if not path:
-        _deduplicate(holder, key)
-    elif isinstance(holder, Map):
-        for child in holder.values() if path[0] == "*" else [holder.get(path[0])]:
+        _deduplicate(parent, key)
+    elif isinstance(parent, Map):
+        for child in parent.values() if path[0] == "*" else [parent.get(path[0])]:
             if child is not None:
                 _deduplicate_at(child, path[1:], key)
 
 
-def _deduplicate(holder: Any, key: Callable[[Any], object]) -> None:
-    if not isinstance(holder, Seq) or len(holder) < 2:
+def _deduplicate(parent: Any, key: Callable[[Any], object]) -> None:
+    if not isinstance(parent, Seq) or len(parent) < 2:
         return
     positions: dict[object, int] = {}
     items: list[Any] = []
     marks: list[Mark | None] = []
-    for index, item in enumerate(holder):
+    for index, item in enumerate(parent):
         name = key(item)
         if isinstance(name, Map | Seq):
             name = None  # no name: the structural check refuses it
         if name is not None and name in positions:
             items[positions[name]] = item
-            marks[positions[name]] = holder.marks[index]
+            marks[positions[name]] = parent.marks[index]
             continue
         if name is not None:
             positions[name] = len(items)
         items.append(item)
-        marks.append(holder.marks[index])
-    holder[:] = items
-    holder.marks = marks
+        marks.append(parent.marks[index])
+    parent[:] = items
+    parent.marks = marks

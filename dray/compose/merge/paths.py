@@ -11,79 +11,88 @@ from dray.compose.session import Session
 
 __all__ = ["absolute", "resolve_paths", "resolve_service_paths"]
 
-_REMOTE: Final = ("https://", "http://", "git://", "ssh://", "github.com/", "git@", "service:")
+_REMOTE_CONTEXT_PREFIXES: Final = (
+    "https://",
+    "http://",
+    "git://",
+    "ssh://",
+    "github.com/",
+    "git@",
+    "service:",
+)
 
 
-def absolute(path: str, folder: str, home: str) -> str:
+def absolute(path: str, directory: str, home: str) -> str:
     """Return a path as an absolute one; `~` is the home directory."""
     if path.startswith("~"):
         return posixpath.normpath(posixpath.join(home, path[1:].lstrip("/")))
     if not path or path.startswith("/"):
         return path
-    return posixpath.normpath(posixpath.join(folder, path))
+    return posixpath.normpath(posixpath.join(directory, path))
 
 
 def _resolve_mount_path(path: str, directory: str, home: str) -> str:
     return path if is_windows_path(path) else absolute(path, directory, home) or directory
 
 
-def resolve_paths(session: Session, tree: Map, folder: str) -> None:
+def resolve_paths(session: Session, tree: Map, directory: str) -> None:
     """Make the paths of a tree absolute, in place; the tree has long syntaxes only.
 
     Args:
         session: Has the home directory, and gathers problems and local mount sources.
         tree: A file's content.
-        folder: What relative paths are resolved against.
+        directory: What relative paths are resolved against.
     """
     home = session.home
-    for name, service in _entries(tree, "services"):
-        resolve_service_paths(session, service, name, folder)
+    for name, service in _section_entries(tree, "services"):
+        resolve_service_paths(session, service, name, directory)
     for section in ("configs", "secrets"):
-        for _, resource in _entries(tree, section):
+        for _, resource in _section_entries(tree, section):
             if isinstance(resource.get("file"), str):
-                resource["file"] = _resolve_mount_path(resource["file"], folder, home)
-    for _, volume in _entries(tree, "volumes"):
+                resource["file"] = _resolve_mount_path(resource["file"], directory, home)
+    for _, volume in _section_entries(tree, "volumes"):
         options = volume.get("driver_opts")
         if volume.get("driver") != "local" or not isinstance(options, Map):
             continue
         if options.get("o") == "bind" and isinstance(options.get("device"), str):
-            options["device"] = _resolve_mount_path(options["device"], folder, home)
+            options["device"] = _resolve_mount_path(options["device"], directory, home)
 
 
-def _entries(tree: Any, section: str) -> list[tuple[str, Map]]:
+def _section_entries(tree: Any, section: str) -> list[tuple[str, Map]]:
     entries = tree.get(section)
     if not isinstance(entries, Map):
         return []
     return [(name, entry) for name, entry in entries.items() if isinstance(entry, Map)]
 
 
-def resolve_service_paths(session: Session, service: Map, name: str, folder: str) -> None:
+def resolve_service_paths(session: Session, service: Map, name: str, directory: str) -> None:
     """Make the paths of one service absolute, in place."""
     home, problems = session.home, session.problems
     build = service.get("build")
     if isinstance(build, Map):
-        _resolve_build(build, folder, home)
+        _resolve_build_paths(build, directory, home)
     for key in ("env_file", "develop"):
-        holder = service.get(key)
-        items = holder.get("watch") if isinstance(holder, Map) else holder
+        parent = service.get(key)
+        items = parent.get("watch") if isinstance(parent, Map) else parent
         for item in items if isinstance(items, Seq) else ():
             if isinstance(item, Map) and isinstance(item.get("path"), str):
-                item["path"] = absolute(item["path"], folder, home)
+                item["path"] = absolute(item["path"], directory, home)
     labels = service.get("label_file")
     if isinstance(labels, Seq):
         labels[:] = [
-            absolute(label, folder, home) if isinstance(label, str) else label for label in labels
+            absolute(label, directory, home) if isinstance(label, str) else label
+            for label in labels
         ]
     extends = service.get("extends")
     if isinstance(extends, Map) and isinstance(extends.get("file"), str):
-        extends["file"] = absolute(extends["file"], folder, home)
+        extends["file"] = absolute(extends["file"], directory, home)
     volumes = service.get("volumes")
     for index, volume in enumerate(volumes if isinstance(volumes, Seq) else ()):
         if not isinstance(volume, Map) or volume.get("type") != "bind":
             continue
         source = volume.get("source")
         if isinstance(source, str):
-            volume["source"] = _resolve_mount_path(source, folder, home)
+            volume["source"] = _resolve_mount_path(source, directory, home)
             if volume["source"] != source or session.is_below_user_directory(source):
                 session.local_sources.add(volume["source"])
         elif source is None:
@@ -94,14 +103,14 @@ def resolve_service_paths(session: Session, service: Map, name: str, folder: str
                 problems.add(volume.mark, path, "a bind mount needs a source")
 
 
-def _resolve_build(build: Map, directory: str, home: str) -> None:
+def _resolve_build_paths(build: Map, directory: str, home: str) -> None:
     if isinstance(build.get("context"), str):
-        build["context"] = _resolve_context(build["context"], directory, home)
+        build["context"] = _resolve_build_context(build["context"], directory, home)
     contexts = build.get("additional_contexts")
     if isinstance(contexts, Map):
         for name, context in contexts.items():
             if isinstance(context, str):
-                contexts[name] = _resolve_context(context, directory, home)
+                contexts[name] = _resolve_build_context(context, directory, home)
     ssh = build.get("ssh")
     if isinstance(ssh, Map):
         for name, path in ssh.items():
@@ -109,7 +118,7 @@ def _resolve_build(build: Map, directory: str, home: str) -> None:
                 ssh[name] = _resolve_mount_path(path, directory, home)
 
 
-def _resolve_context(context: str, directory: str, home: str) -> str:
-    if "://" in context or context.startswith(_REMOTE):
+def _resolve_build_context(context: str, directory: str, home: str) -> str:
+    if "://" in context or context.startswith(_REMOTE_CONTEXT_PREFIXES):
         return context
     return absolute(context, directory, home)

@@ -11,7 +11,7 @@ __all__ = ["LINE_END", "DecodingError", "decode_text"]
 LINE_END: Final = re.compile("\r\n|[\n\r\x85\u2028\u2029]")
 """The line endings that YAML parsers count."""
 
-# YAML knows both; PowerShell 5 writes UTF-16 by `>`.
+# YAML allows both; PowerShell 5 writes UTF-16 when redirecting with `>`.
 _BYTE_ORDER_MARKS: Final = ((codecs.BOM_UTF16_LE, "utf-16-le"), (codecs.BOM_UTF16_BE, "utf-16-be"))
 
 
@@ -19,8 +19,8 @@ class DecodingError(Exception):
     """Bytes that cannot be decoded.
 
     Attributes:
-        line: From 1, where.
-        column: From 1, in bytes.
+        line: The line, counted from 1.
+        column: The column in bytes, counted from 1.
     """
 
     def __init__(self, line: int, column: int, message: str) -> None:
@@ -34,7 +34,7 @@ def decode_text(content: bytes) -> str:
     """Return the text of a file in UTF-8, or in UTF-16 with a byte-order mark.
 
     Raises:
-        NotText: It is neither.
+        DecodingError: It is neither.
     """
     encoding = next((name for mark, name in _BYTE_ORDER_MARKS if content.startswith(mark)), "utf-8")
     try:

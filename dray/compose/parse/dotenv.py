@@ -20,15 +20,15 @@ from dray.compose.parse.interpolate import InterpolationError, Lookup, MissingVa
 __all__ = ["ENV_BYTES_MAX", "BadEnvFile", "EnvReport", "parse_env", "parse_raw_env"]
 
 ENV_BYTES_MAX: Final = 1_048_576  # maximum size of one env file
-_GROWTH_MAX: Final = 16_777_216  # characters that variables add to the values of one file
+_ADDED_CHARACTERS_MAX: Final = 16_777_216  # characters that variables add to the values of one file
 
-_LINE_END = re.compile(r"\r\n?|\n")
-_QUOTED: Final = {
+_LINE_END_PATTERN = re.compile(r"\r\n?|\n")
+_QUOTED_VALUE_PATTERNS: Final = {
     quote: re.compile(rf"{quote}((?:[^{quote}\\]++|\\.)*+){quote}", re.DOTALL) for quote in "\"'"
 }
-_BACKSLASH = re.compile(r"\\(.)", re.DOTALL)
-_ESCAPE = re.compile(r'\\(?:[abcfnrtv$"\\]|0[0-9]{0,3})', re.ASCII)
-_ESCAPED: Final = {
+_BACKSLASH_PAIR_PATTERN = re.compile(r"\\(.)", re.DOTALL)
+_ESCAPE_SEQUENCE_PATTERN = re.compile(r'\\(?:[abcfnrtv$"\\]|0[0-9]{0,3})', re.ASCII)
+_ESCAPE_REPLACEMENTS: Final = {
     "a": "\a",
     "b": "\b",
     "f": "\f",
@@ -40,8 +40,8 @@ _ESCAPED: Final = {
     "\\": "\\",
     "$": "$$",
 }
-_BLANKS: Final = "\t\v\f \x85\xa0"
-_EXPORT = re.compile(r"export\s+")
+_INLINE_WHITESPACE: Final = "\t\v\f \x85\xa0"
+_EXPORT_PREFIX_PATTERN = re.compile(r"export\s+")
 _KEY_PUNCTUATION: Final = "_.-[]"
 
 
@@ -94,7 +94,7 @@ def parse_raw_env(content: bytes, variables: MutableMapping[str, str], lookup: L
     Raises:
         BadEnvFile: A line has no proper key.
     """
-    for number, line in enumerate(_LINE_END.split(_text(content)), 1):
+    for number, line in enumerate(_LINE_END_PATTERN.split(_text(content)), 1):
         stripped = line.lstrip()
         if not stripped or stripped.startswith("#"):
             continue
@@ -114,7 +114,7 @@ def _text(content: bytes) -> str:
     except DecodingError as error:
         raise BadEnvFile(error.line, str(error)) from None
     if "\0" in text:
-        line = len(_LINE_END.split(text.partition("\0")[0]))
+        line = len(_LINE_END_PATTERN.split(text.partition("\0")[0]))
         raise BadEnvFile(line, "has a zero byte, as UTF-16 does; save the file as UTF-8")
     return text if "\n" in text else text.replace("\r", "\n")
 
@@ -126,32 +126,35 @@ class _Parser:
         self._text = text
         self._at = 0
         self._variables = variables
-        self._lookup = lookup
+        self._lookup_variable = lookup
         self._report = EnvReport()
-        self._counted = (0, 1)  # an offset and its line, so that lines are counted once
+        self._last_offset_and_line = (
+            0,
+            1,
+        )  # an offset and its line, so that lines are counted once
 
     def parse(self) -> EnvReport:
         while self._skip_to_statement():
             start = self._at
-            key, is_inherited = self._key()
+            key, is_inherited = self._parse_key()
             if " " in key or "\xa0" in key:
-                raise self._error("the variable's name contains a space", start)
+                raise self._make_error("the variable's name contains a space", start)
             if is_inherited:
-                value = self._lookup(key)
+                value = self._lookup_variable(key)
                 if value is not None:
                     self._variables[key] = value
             else:
-                self._variables[key] = self._value(key)
+                self._variables[key] = self._parse_value(key)
         return self._report
 
-    def _line_of(self, at: int) -> int:
-        start, line = self._counted
-        line += len(_LINE_END.findall(self._text, start, at))
-        self._counted = (at, line)
+    def _line_number_at(self, offset: int) -> int:
+        start, line = self._last_offset_and_line
+        line += len(_LINE_END_PATTERN.findall(self._text, start, offset))
+        self._last_offset_and_line = (offset, line)
         return line
 
-    def _error(self, message: str, at: int) -> BadEnvFile:
-        return BadEnvFile(self._line_of(at), message)
+    def _make_error(self, message: str, offset: int) -> BadEnvFile:
+        return BadEnvFile(self._line_number_at(offset), message)
 
     def _skip_to_statement(self) -> bool:
         """Move to the next statement, past blanks and comments; False at the end."""
@@ -160,18 +163,18 @@ class _Parser:
             if text[self._at].isspace():
                 self._at += 1
             elif text[self._at] == "#":
-                self._at = self._line_end()
+                self._at = self._find_line_end()
             else:
                 return True
         return False
 
-    def _line_end(self) -> int:
-        end = _LINE_END.search(self._text, self._at)
+    def _find_line_end(self) -> int:
+        end = _LINE_END_PATTERN.search(self._text, self._at)
         return end.start() if end else len(self._text)
 
-    def _key(self) -> tuple[str, bool]:
+    def _parse_key(self) -> tuple[str, bool]:
         """Read a key and what separates it from its value; True if there is no value."""
-        exported = _EXPORT.match(self._text, self._at)
+        exported = _EXPORT_PREFIX_PATTERN.match(self._text, self._at)
         if exported:
             self._at = exported.end()
         start = self._at
@@ -183,55 +186,65 @@ class _Parser:
                     self._skip_blanks()
                 return self._text[start:index].rstrip(), character not in "=:"
             if (
-                character in _BLANKS
+                character in _INLINE_WHITESPACE
                 or character in _KEY_PUNCTUATION
                 or character.isalpha()
                 or character.isnumeric()
             ):
                 continue
-            raise self._error(f"unexpected {character!r} in the variable's name", index)
+            raise self._make_error(f"unexpected {character!r} in the variable's name", index)
         # The last line, without a line break: a name alone.
         self._at = len(self._text)
         return self._text[start:].rstrip(), True
 
     def _skip_blanks(self) -> None:
-        while self._at < len(self._text) and self._text[self._at] in _BLANKS:
+        while self._at < len(self._text) and self._text[self._at] in _INLINE_WHITESPACE:
             self._at += 1
 
-    def _value(self, key: str) -> str:
-        started = self._at
-        quote = self._text[started : started + 1]
-        if quote not in _QUOTED:
-            self._at = self._line_end()
-            value = self._text[started : self._at].partition(" #")[0].rstrip()
-            return self._expand(key, value, started)
-        match = _QUOTED[quote].match(self._text, started)
+    def _parse_value(self, key: str) -> str:
+        start = self._at
+        quote = self._text[start : start + 1]
+        if quote not in _QUOTED_VALUE_PATTERNS:
+            self._at = self._find_line_end()
+            value = self._text[start : self._at].partition(" #")[0].rstrip()
+            return self._expand_variables(key, value, start)
+        match = _QUOTED_VALUE_PATTERNS[quote].match(self._text, start)
         if match is None:
-            raise self._error(f"the quoted value of {key[:80]} is not closed", started)
+            raise self._make_error(f"the quoted value of {key[:80]} is not closed", start)
         self._at = match.end()
-        value = _BACKSLASH.sub(lambda pair: quote if pair[1] == quote else pair[0], match[1])
-        return value if quote == "'" else self._expand(key, _ESCAPE.sub(_unescape, value), started)
+        value = _BACKSLASH_PAIR_PATTERN.sub(
+            lambda pair: quote if pair[1] == quote else pair[0], match[1]
+        )
+        return (
+            value
+            if quote == "'"
+            else self._expand_variables(key, _ESCAPE_SEQUENCE_PATTERN.sub(_unescape, value), start)
+        )
 
-    def _expand(self, key: str, value: str, at: int) -> str:
+    def _expand_variables(self, key: str, value: str, offset: int) -> str:
         unset: set[str] = set()
         try:
             expanded = substitute(value, self._find_variable, unset)
         except MissingVariable as error:
-            raise self._error(f"required variable {error.name} is missing a value", at) from None
+            raise self._make_error(
+                f"required variable {error.name} is missing a value", offset
+            ) from None
         except InterpolationError as error:
             message = f"the value of {key[:80]} {error.cause}; put it in single quotes to keep it"
-            raise self._error(message, at) from None
+            raise self._make_error(message, offset) from None
         if unset:
             name = min(unset)
             shown = name if f"${{{name}}}" in value else ""
-            self._report.unset.append((self._line_of(at), key, shown))
+            self._report.unset.append((self._line_number_at(offset), key, shown))
         self._report.growth += max(len(expanded) - len(value), 0)
-        if self._report.growth > _GROWTH_MAX:
-            raise self._error(f"variables add more than {_GROWTH_MAX:,} characters to the file", at)
+        if self._report.growth > _ADDED_CHARACTERS_MAX:
+            raise self._make_error(
+                f"variables add more than {_ADDED_CHARACTERS_MAX:,} characters to the file", offset
+            )
         return expanded
 
     def _find_variable(self, name: str) -> str | None:
-        value = self._lookup(name)
+        value = self._lookup_variable(name)
         return self._variables.get(name) if value is None else value
 
 
@@ -241,4 +254,4 @@ def _unescape(match: re.Match[str]) -> str:
         digits = body[1:]
         is_octal = len(digits) == 3 and all(digit in "01234567" for digit in digits)
         return chr(int(digits, 8)) if is_octal and int(digits, 8) < 256 else match[0]
-    return _ESCAPED.get(body, match[0])
+    return _ESCAPE_REPLACEMENTS.get(body, match[0])

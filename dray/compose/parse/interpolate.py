@@ -30,10 +30,10 @@ PlaceLookup = Callable[[str, Mark | None, Keys], str | None]  # also takes where
 NESTING_MAX: Final = 32  # operands inside operands
 RESULT_LENGTH_MAX: Final = 1_048_576  # characters in one value after interpolation
 
-_NAME = re.compile(r"[_a-zA-Z][_a-zA-Z0-9]*", re.ASCII)
-_FLOAT = re.compile(r"[-+]?(?:\.[0-9]+|[0-9]+\.?[0-9]*)(?:[eE][-+]?[0-9]{1,2})?", re.ASCII)
+_VARIABLE_NAME_PATTERN = re.compile(r"[_a-zA-Z][_a-zA-Z0-9]*", re.ASCII)
+_FLOAT_PATTERN = re.compile(r"[-+]?(?:\.[0-9]+|[0-9]+\.?[0-9]*)(?:[eE][-+]?[0-9]{1,2})?", re.ASCII)
 _FLOAT_LENGTH_MAX: Final = 64  # characters; no valid number is longer
-_OPERATOR = re.compile(r":?[-+?]")
+_OPERATOR_PATTERN = re.compile(r":?[-+?]")
 
 
 class InterpolationError(Exception):
@@ -74,7 +74,7 @@ def substitute(template: str, lookup: Lookup, unset: set[str] | None = None, dep
         depth: How many operands this one is inside of.
 
     Raises:
-        BadTemplate: It is malformed, or a variable marked with `?` is missing.
+        InterpolationError: It is malformed, or a variable marked with `?` is missing.
     """
     if "$" not in template:
         return template
@@ -102,8 +102,8 @@ def _expand_variable(
     if following == "$":
         return "$", start + 1
     if following == "{":
-        return _expand_braced(template, start + 1, lookup, unset, depth)
-    name = _NAME.match(template, start)
+        return _expand_braced_variable(template, start + 1, lookup, unset, depth)
+    name = _VARIABLE_NAME_PATTERN.match(template, start)
     if name is None:
         return "$", start
     value = lookup(name[0])
@@ -112,25 +112,25 @@ def _expand_variable(
     return value or "", name.end()
 
 
-def _expand_braced(
+def _expand_braced_variable(
     template: str, start: int, lookup: Lookup, unset: set[str] | None, depth: int
 ) -> tuple[str, int]:
-    bad = InterpolationError(
+    malformed = InterpolationError(
         "contains a malformed variable", "write $$ for a dollar sign", template
     )
-    match = _NAME.match(template, start)
+    match = _VARIABLE_NAME_PATTERN.match(template, start)
     if match is None:
-        raise bad
+        raise malformed
     name, position = match[0], match.end()
     value = lookup(name)
     if template[position : position + 1] == "}":
         if value is None and unset is not None:
             unset.add(name)
         return value or "", position + 1
-    operator = _OPERATOR.match(template, position)
+    operator = _OPERATOR_PATTERN.match(template, position)
     end = _find_closing_brace(template, start) if operator else -1
     if operator is None or end < 0:
-        raise bad
+        raise malformed
     operand = template[operator.end() : end]
     is_given = value is not None and (value != "" or operator[0][0] != ":")
     kind = operator[0][-1]
@@ -181,21 +181,23 @@ def integer_of(text: str) -> int | None:
 
 def float_of(text: str) -> float | None:
     """Return the finite number that a string is in decimal, or None."""
-    return float(text) if _FLOAT.fullmatch(text) and len(text) <= _FLOAT_LENGTH_MAX else None
+    return (
+        float(text) if _FLOAT_PATTERN.fullmatch(text) and len(text) <= _FLOAT_LENGTH_MAX else None
+    )
 
 
-_EXPECTED: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
+_PARSERS_AND_TYPE_NAMES: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
     "integer": (integer_of, "a whole number"),
     "float": (float_of, "a number"),
     "boolean": (boolean_of, "true or false"),
 }
 
-_Casts = dict[str, Any]
+_CastTree = dict[str, Any]
 
 
-def _cast_tree() -> _Casts:
+def _build_cast_tree() -> _CastTree:
     """Return the casts as nested mappings: key, `*` for any key or item, "" for the cast here."""
-    root: _Casts = {}
+    root: _CastTree = {}
     for path, kind in walk_types():
         if kind.cast is not None:
             node = root
@@ -205,7 +207,7 @@ def _cast_tree() -> _Casts:
     return root
 
 
-_CASTS: Final = _cast_tree()
+_CAST_TREE: Final = _build_cast_tree()
 
 
 class _Interpolator:
@@ -214,11 +216,11 @@ class _Interpolator:
     def __init__(
         self, lookup: PlaceLookup, problems: Problems, unset: dict[str, Mark | None]
     ) -> None:
-        self._lookup = lookup
+        self._lookup_variable = lookup
         self._problems = problems
-        self._unset = unset
+        self._unset_variables = unset
 
-    def visit(self, tree: Any, path: Keys, casts: _Casts | None) -> None:
+    def visit(self, tree: Any, path: Keys, casts: _CastTree | None) -> None:
         if isinstance(tree, Map):
             for key, value in tree.items():
                 inner = (casts.get(key) or casts.get("*")) if casts and key else None
@@ -234,20 +236,20 @@ class _Interpolator:
                 elif isinstance(value, (Map, Seq)):
                     self.visit(value, (*path, index), inner)
 
-    def _text(self, text: str, path: Keys, mark: Mark | None, casts: _Casts | None) -> Any:
+    def _text(self, text: str, path: Keys, mark: Mark | None, casts: _CastTree | None) -> Any:
         if "$" in text:
             unset: set[str] = set()
             try:
-                text = substitute(text, lambda name: self._lookup(name, mark, path), unset)
+                text = substitute(text, lambda name: self._lookup_variable(name, mark, path), unset)
             except InterpolationError as error:
                 self._problems.add(mark, path, error.message, error.hint)
                 return text
             for name in unset:
-                self._unset.setdefault(name, mark)
+                self._unset_variables.setdefault(name, mark)
         kind = casts.get("") if casts else None
         if kind is None:
             return text
-        cast, expected = _EXPECTED[kind]
+        cast, expected = _PARSERS_AND_TYPE_NAMES[kind]
         value = cast(text)
         if value is None:
             self._problems.add(mark, path, f"{_truncate(text)!r} is not {expected}")
@@ -270,4 +272,4 @@ def interpolate_tree(
         problems: Collects malformed templates, missing variables and failed casts.
         unset: Collects variables without a value or default, and where they were used first.
     """
-    _Interpolator(lookup, problems, unset).visit(tree, (), _CASTS)
+    _Interpolator(lookup, problems, unset).visit(tree, (), _CAST_TREE)

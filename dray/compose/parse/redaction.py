@@ -16,11 +16,13 @@ from dray.compose.types import Problem
 
 __all__ = ["Redactor"]
 
-_SECRET_NAME: Final = re.compile(r"PASS|SECRET|TOKEN|KEY|CREDENTIAL|(^|_)PW($|_)", re.IGNORECASE)
-_QUOTED: Final = re.compile(r"(?<!\w)(['\"])(.+?)(…?)\1(?!\w)")
-_TEMPLATE_LINE: Final = re.compile(r"its line [0-9]+")
-_LENGTH_MIN: Final = 4  # characters; shorter values would match the words of a message
-_CUT_MAX: Final = 200  # characters that a message quotes before "…"
+_SECRET_NAME_PATTERN: Final = re.compile(
+    r"PASS|SECRET|TOKEN|KEY|CREDENTIAL|(^|_)PW($|_)", re.IGNORECASE
+)
+_QUOTED_TEXT_PATTERN: Final = re.compile(r"(?<!\w)(['\"])(.+?)(…?)\1(?!\w)")
+_TEMPLATE_LINE_PATTERN: Final = re.compile(r"its line [0-9]+")
+_REDACTED_LENGTH_MIN: Final = 4  # characters; shorter values would match the words of a message
+_TRUNCATED_PREFIX_LENGTH_MAX: Final = 200  # characters that a message quotes before "…"
 
 
 class Redactor:
@@ -28,51 +30,64 @@ class Redactor:
 
     def __init__(self, given: Iterable[str] = ()) -> None:
         """Take the names of the caller's variables; all others come from env files."""
-        self._given = {*given, "COMPOSE_PROJECT_NAME"}
-        self._used: dict[Mark, dict[str, str]] = {}
+        self._process_variable_names = {*given, "COMPOSE_PROJECT_NAME"}
+        self._confidential_values_by_position: dict[Mark, dict[str, str]] = {}
 
     def note_variable(self, mark: Mark | None, name: str, value: str) -> None:
         """Remember a substitution, if the variable is from an env file or named like a secret."""
-        is_confidential = name not in self._given or _SECRET_NAME.search(name)
-        if mark is not None and is_confidential and len(value) >= _LENGTH_MIN:
-            self._used.setdefault(mark, {})[name] = value
+        is_confidential = name not in self._process_variable_names or _SECRET_NAME_PATTERN.search(
+            name
+        )
+        if mark is not None and is_confidential and len(value) >= _REDACTED_LENGTH_MIN:
+            self._confidential_values_by_position.setdefault(mark, {})[name] = value
 
     def note_env_file(self, mark: Mark | None) -> None:
         """Remember the place that names an env file: its variables are reported there."""
         if mark is not None:
-            self._used.setdefault(mark, {})
+            self._confidential_values_by_position.setdefault(mark, {})
 
     def redact(self, problems: Iterable[Problem]) -> tuple[Problem, ...]:
         """Return the problems without confidential values."""
-        return tuple(map(self._redact, problems))
+        return tuple(map(self._redact_problem, problems))
 
-    def _redact(self, problem: Problem) -> Problem:
-        at = problem.position
-        used = self._used.get((at.file, at.line, at.column)) if at else None
+    def _redact_problem(self, problem: Problem) -> Problem:
+        position = problem.position
+        used = (
+            self._confidential_values_by_position.get(
+                (position.file, position.line, position.column)
+            )
+            if position
+            else None
+        )
         is_variable = used is not None and ".environment." in problem.path
         if "{{" in problem.message and (is_variable or problem.path.startswith("secrets.")):
-            line = _TEMPLATE_LINE.match(problem.message)
+            line = _TEMPLATE_LINE_PATTERN.match(problem.message)
             message = "has a malformed placeholder" + (f" in {line[0]}" if line else "")
             return replace(problem, message=message, hint="look at each {{ in it")
         for name, value in sorted((used or {}).items(), key=lambda item: -len(item[1])):
-            message, hint = (_hide(text, name, value) for text in (problem.message, problem.hint))
+            message, hint = (
+                _replace_value_with_variable(text, name, value)
+                for text in (problem.message, problem.hint)
+            )
             problem = replace(problem, message=message, hint=hint)
         return problem
 
 
-def _hide(text: str, name: str, value: str) -> str:
+def _replace_value_with_variable(text: str, name: str, value: str) -> str:
     """Replace a value, its beginning before "…", and quoted parts of it by `${name}`."""
     variable = f"${{{name}}}"
     escaped = repr(value + '"')[1:-2]  # as in single quotes
     for form in dict.fromkeys((value, escaped, escaped.replace("\\'", "'"))):
         text = text.replace(form, variable)
-        for length in range(min(len(form), _CUT_MAX), 0, -1):
+        for length in range(min(len(form), _TRUNCATED_PREFIX_LENGTH_MAX), 0, -1):
             if f"{form[:length]}…" in text:
                 text = text.replace(f"{form[:length]}…", f"{variable}…")
                 break
 
     def hide_part(match: re.Match[str]) -> str:
-        is_part = len(match[2]) >= _LENGTH_MIN and (match[2] in value or match[2] in escaped)
+        is_part = len(match[2]) >= _REDACTED_LENGTH_MIN and (
+            match[2] in value or match[2] in escaped
+        )
         return f"a part of {variable}" if is_part else match[0]
 
-    return _QUOTED.sub(hide_part, text)
+    return _QUOTED_TEXT_PATTERN.sub(hide_part, text)

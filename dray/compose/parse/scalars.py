@@ -13,7 +13,7 @@ from typing import Final
 
 __all__ = ["float_text", "resolve", "resolve_tagged", "scalar_text"]
 
-_KEYWORDS: Final[dict[str, bool | float | None]] = {
+_KEYWORD_VALUES: Final[dict[str, bool | float | None]] = {
     "true": True,
     "True": True,
     "TRUE": True,
@@ -39,25 +39,25 @@ _KEYWORDS: Final[dict[str, bool | float | None]] = {
     "-.INF": -math.inf,
     "-0": -0.0,
 }
-_INTEGER = re.compile(
+_INTEGER_PATTERN = re.compile(
     r"[+-]?(?:0[xX][0-9a-fA-F]+|0[oO][0-7]+|0[bB][01]+|0[0-7]*|[1-9][0-9]*)", re.ASCII
 )
-_FLOAT = re.compile(r"[-+]?(?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:[eE][-+]?[0-9]+)?", re.ASCII)
-_NUMBER_STARTS: Final = frozenset("0123456789+-.")
-_DIGITS_MAX: Final = 64  # no 64-bit number is longer, in any base
-_PLAIN_EXPONENT_MAX: Final = 6  # from 1e+06 on a float is written with an exponent
+_FLOAT_PATTERN = re.compile(r"[-+]?(?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:[eE][-+]?[0-9]+)?", re.ASCII)
+_NUMBER_FIRST_CHARACTERS: Final = frozenset("0123456789+-.")
+_NUMBER_LENGTH_MAX: Final = 64  # no 64-bit number is longer, in any base
+_SCIENTIFIC_NOTATION_EXPONENT_MIN: Final = 6  # from 1e+06 on a float is written with an exponent
 
 
 def resolve(text: str) -> str | int | float | bool | None:
     """Convert an unquoted, untagged scalar to its value."""
-    if text in _KEYWORDS:
-        return _KEYWORDS[text]
-    if text[0] not in _NUMBER_STARTS or len(text) > _DIGITS_MAX:
+    if text in _KEYWORD_VALUES:
+        return _KEYWORD_VALUES[text]
+    if text[0] not in _NUMBER_FIRST_CHARACTERS or len(text) > _NUMBER_LENGTH_MAX:
         return text
     digits = text.replace("_", "") if text[0] != "." else text
-    if _INTEGER.fullmatch(digits):
+    if _INTEGER_PATTERN.fullmatch(digits):
         return _parse_integer(digits)
-    if _FLOAT.fullmatch(digits):
+    if _FLOAT_PATTERN.fullmatch(digits):
         return float(digits)
     return text
 
@@ -118,7 +118,7 @@ def float_text(value: float) -> str:
         return "+Inf" if value > 0 else "-Inf"
     digits, _, exponent_text = repr(value).partition("e")
     exponent = _exponent_of(digits, exponent_text, value)
-    if value != 0 and not -4 <= exponent < _PLAIN_EXPONENT_MAX:
+    if value != 0 and not -4 <= exponent < _SCIENTIFIC_NOTATION_EXPONENT_MIN:
         mantissa = _significant_digits(digits)
         sign = "-" if value < 0 else ""
         body = mantissa[0] + (f".{mantissa[1:]}" if len(mantissa) > 1 else "")

@@ -35,9 +35,9 @@ __all__ = [
 Mark: TypeAlias = tuple[str, int, int]
 Keys: TypeAlias = tuple[str | int, ...]
 
-_STEP = re.compile(r"[.\[]")
-_INDEX = re.compile(r"(\[[0-9]{1,9}\])")
-_REFUSED_MAX: Final = 2 * PROBLEMS_MAX  # refused values of one load, those told once included
+_PATH_SEPARATOR_PATTERN = re.compile(r"[.\[]")
+_LIST_INDEX_PATTERN = re.compile(r"(\[[0-9]{1,9}\])")
+_REJECTED_VALUES_MAX: Final = 2 * PROBLEMS_MAX  # per load, including duplicates of one problem
 
 
 class Map(dict[str, Any]):
@@ -109,20 +109,22 @@ class Problems:
 
     def __init__(self) -> None:
         """Start with none."""
-        self._found: dict[tuple[object, str], Problem] = {}
-        self._is_full = False
-        self._unpruned: list[Keys] = []  # refused, and still in the tree
-        self._rejected: set[Keys] = set()
-        self._incomplete: set[Keys] = set()
-        self._gaps: dict[Keys, list[int]] = {}  # indexes that were taken out of a list
+        self._problems_by_key: dict[tuple[object, str], Problem] = {}
+        self._has_reached_limit = False
+        self._paths_to_prune: list[Keys] = []  # refused, and still in the tree
+        self._rejected_paths: set[Keys] = set()
+        self._incomplete_paths: set[Keys] = set()
+        self._removed_indexes_by_list: dict[
+            Keys, list[int]
+        ] = {}  # indexes that were taken out of a list
 
     def __bool__(self) -> bool:
         """Return whether there is any."""
-        return bool(self._found)
+        return bool(self._problems_by_key)
 
     def __len__(self) -> int:
         """Return how many there are."""
-        return len(self._found)
+        return len(self._problems_by_key)
 
     def add(
         self,
@@ -147,49 +149,59 @@ class Problems:
         where = Position(*mark) if mark else None
         text = path if isinstance(path, str) else format_key_path(self._original_path(path))
         # A value repeated by an alias or `extends` is reported once.
-        self._found.setdefault((where or text, message), Problem(where, text, message, hint))
+        self._problems_by_key.setdefault(
+            (where or text, message), Problem(where, text, message, hint)
+        )
         if node is None and not isinstance(path, str):
             node = path
         if node:
             self.refuse(node)
-        self._is_full = self._is_full or len(self._found) >= PROBLEMS_MAX
-        if self._is_full:
+        self._has_reached_limit = (
+            self._has_reached_limit or len(self._problems_by_key) >= PROBLEMS_MAX
+        )
+        if self._has_reached_limit:
             raise Refused
 
     @property
     def unpruned_count(self) -> int:
         """The number of rejected values that `settle` has not pruned yet."""
-        return len(self._unpruned)
+        return len(self._paths_to_prune)
 
     def refuse(self, path: Keys) -> None:
         """Reject the value at a path without recording a problem."""
-        self._unpruned.append(path)
-        self._rejected.add(self._original_path(path))
-        if len(self._unpruned) > _REFUSED_MAX or len(self._rejected) > _REFUSED_MAX:
-            self._is_full = True
+        self._paths_to_prune.append(path)
+        self._rejected_paths.add(self._original_path(path))
+        if (
+            len(self._paths_to_prune) > _REJECTED_VALUES_MAX
+            or len(self._rejected_paths) > _REJECTED_VALUES_MAX
+        ):
+            self._has_reached_limit = True
 
     def mark_incomplete(self, path: Keys) -> None:
         """Mark a path as possibly incomplete, so that nothing below it is reported as missing."""
-        self._incomplete.add(self._original_path(path))
+        self._incomplete_paths.add(self._original_path(path))
 
     def is_refused(self, path: Keys) -> bool:
         """Return whether a path or one of its ancestors was rejected."""
-        return bool(self._rejected) and not self._rejected.isdisjoint(
-            _prefixes(self._original_path(path))
+        return bool(self._rejected_paths) and not self._rejected_paths.isdisjoint(
+            _path_prefixes(self._original_path(path))
         )
 
     def is_lost(self, path: Keys) -> bool:
         """Return whether a path or one of its ancestors was rejected or is incomplete."""
-        if not self._found:
+        if not self._problems_by_key:
             return False  # incompleteness counts only once there is a problem
-        starts = _prefixes(self._original_path(path))
-        return not (self._rejected.isdisjoint(starts) and self._incomplete.isdisjoint(starts))
+        prefixes = _path_prefixes(self._original_path(path))
+        return not (
+            self._rejected_paths.isdisjoint(prefixes)
+            and self._incomplete_paths.isdisjoint(prefixes)
+        )
 
     def is_whole(self, path: Keys) -> bool:
         """Return whether nothing at, above or below a path was rejected."""
         original = self._original_path(path)
         length = len(original)
-        is_below = any(lost[:length] == original for lost in self._rejected)
+        is_below = any(lost[:length] == original for lost in self._rejected_paths)
         return not is_below and not self.is_refused(path)
 
     def settle(self, tree: Map, *, is_other: bool = False) -> bool:
@@ -200,55 +212,63 @@ class Problems:
             is_other: Forget the paths afterwards: they are those of a file that is only read to
                 extend its services.
         """
-        if not self._unpruned:
+        if not self._paths_to_prune:
             return False
-        paths = sorted(set(self._unpruned), key=_removal_order, reverse=True)
+        paths = sorted(set(self._paths_to_prune), key=_removal_sort_key, reverse=True)
         originals = {path: self._original_path(path) for path in paths}
-        self._unpruned.clear()
+        self._paths_to_prune.clear()
         for path in paths:
-            holder = _parent_of(tree, path)
+            parent = _parent_of(tree, path)
             last = path[-1]
-            if isinstance(holder, Map) and isinstance(last, str):
-                holder.drop(last)
-            elif isinstance(holder, Seq) and isinstance(last, int) and last < len(holder):
-                del holder[last], holder.marks[last]
+            if isinstance(parent, Map) and isinstance(last, str):
+                parent.drop(last)
+            elif isinstance(parent, Seq) and isinstance(last, int) and last < len(parent):
+                del parent[last], parent.marks[last]
                 original = originals[path]
                 if not is_other:
-                    insort(self._gaps.setdefault(original[:-1], []), int(original[-1]))
+                    insort(
+                        self._removed_indexes_by_list.setdefault(original[:-1], []),
+                        int(original[-1]),
+                    )
         if is_other:
-            self._rejected.difference_update(originals.values())
+            self._rejected_paths.difference_update(originals.values())
         return True
 
     def _original_path(self, path: Keys) -> Keys:
         """Return a path with the indexes that items had before others were taken out."""
-        if not self._gaps:
+        if not self._removed_indexes_by_list:
             return path
         original: Keys = ()
         for part in path:
             if isinstance(part, int):
-                for gap in self._gaps.get(original, ()):
+                for gap in self._removed_indexes_by_list.get(original, ()):
                     part += gap <= part
             original = (*original, part)
         return original
 
-    def add_after_pruning(self, found: Iterable[Problem]) -> None:
+    def add_after_pruning(self, problems_found: Iterable[Problem]) -> None:
         """Add problems found in a pruned tree, except those that follow from a rejection."""
-        gaps = {format_key_path(path): indexes for path, indexes in self._gaps.items()}
-        holders = {
-            format_key_path(path[:end]) for path in self._rejected for end in range(3, len(path))
+        gaps = {
+            format_key_path(path): indexes
+            for path, indexes in self._removed_indexes_by_list.items()
         }
-        refused = {format_key_path(path) for path in self._rejected}
-        for problem in found:
+        parent_paths = {
+            format_key_path(path[:end])
+            for path in self._rejected_paths
+            for end in range(3, len(path))
+        }
+        refused = {format_key_path(path) for path in self._rejected_paths}
+        for problem in problems_found:
             path = _with_original_indexes(problem.path, gaps)
-            starts = {path[: match.start()] for match in _STEP.finditer(path)}
-            if path in holders or path in refused or not refused.isdisjoint(starts):
+            prefixes = {path[: match.start()] for match in _PATH_SEPARATOR_PATTERN.finditer(path)}
+            if path in parent_paths or path in refused or not refused.isdisjoint(prefixes):
                 continue
             reindexed = replace(problem, path=path)
-            self._found.setdefault((problem.position or path, problem.message), reindexed)
+            self._problems_by_key.setdefault((problem.position or path, problem.message), reindexed)
 
     def sorted(self) -> tuple[Problem, ...]:
         """Return them by position; those without one first, and a last one if loading ended."""
-        return sort_problems(self._found.values(), is_full=self._is_full)
+        return sort_problems(self._problems_by_key.values(), is_full=self._has_reached_limit)
 
 
 class Refused(Exception):
@@ -259,9 +279,11 @@ class UnreadableFile(Refused):
     """A file cannot be read; the reason is in `Problems`."""
 
 
-def sort_problems(found: Iterable[Problem], *, is_full: bool = False) -> tuple[Problem, ...]:
+def sort_problems(
+    problems_found: Iterable[Problem], *, is_full: bool = False
+) -> tuple[Problem, ...]:
     """Return problems by position, `PROBLEMS_MAX` at most, and a last one if there may be more."""
-    problems = sorted(found, key=_sort_key)
+    problems = sorted(problems_found, key=_position_sort_key)
     if is_full or len(problems) > PROBLEMS_MAX:
         hint = "correct these first"
         more = Problem(None, "", "there may be more problems than these", hint)
@@ -269,7 +291,7 @@ def sort_problems(found: Iterable[Problem], *, is_full: bool = False) -> tuple[P
     return tuple(problems)
 
 
-def _prefixes(path: Keys) -> set[Keys]:
+def _path_prefixes(path: Keys) -> set[Keys]:
     return {path[:length] for length in range(1, len(path) + 1)}
 
 
@@ -278,7 +300,7 @@ def _with_original_indexes(path: str, gaps: Mapping[str, list[int]]) -> str:
     if not gaps or "[" not in path:
         return path
     original = ""
-    for part in _INDEX.split(path):
+    for part in _LIST_INDEX_PATTERN.split(path):
         if part.startswith("["):
             index = int(part[1:-1])
             for gap in gaps.get(original, ()):
@@ -288,25 +310,25 @@ def _with_original_indexes(path: str, gaps: Mapping[str, list[int]]) -> str:
     return original
 
 
-def _removal_order(path: Keys) -> tuple[tuple[bool, str | int], ...]:
+def _removal_sort_key(path: Keys) -> tuple[tuple[bool, str | int], ...]:
     return tuple((isinstance(part, int), part) for part in path)
 
 
 def _parent_of(tree: Any, path: Keys) -> Any:
     """Return the mapping or list that contains a path, or None."""
     for part in path[:-1]:
-        is_there = (isinstance(tree, Map) and part in tree) or (
+        exists = (isinstance(tree, Map) and part in tree) or (
             isinstance(tree, Seq) and isinstance(part, int) and part < len(tree)
         )
-        tree = tree[part] if is_there else None
+        tree = tree[part] if exists else None
     return tree
 
 
-def _sort_key(problem: Problem) -> tuple[bool, str, int, int, str]:
-    place = problem.position
-    if place is None:
+def _position_sort_key(problem: Problem) -> tuple[bool, str, int, int, str]:
+    position = problem.position
+    if position is None:
         return (False, "", 0, 0, problem.path)
-    return (True, place.file, place.line, place.column, problem.path)
+    return (True, position.file, position.line, position.column, problem.path)
 
 
 def format_key_path(path: Keys) -> str:
@@ -361,8 +383,8 @@ def mark_at(tree: Any, path: Keys) -> Mark | None:
     for part in path:
         if isinstance(tree, Map) and isinstance(part, str) and part in tree:
             # A person looks for a mapping or list at its key, for anything else at the value.
-            is_holder = isinstance(tree[part], Map | Seq)
-            child_mark = tree.key_mark(part) if is_holder else tree.mark_of(part)
+            is_collection = isinstance(tree[part], Map | Seq)
+            child_mark = tree.key_mark(part) if is_collection else tree.mark_of(part)
             mark = child_mark or mark
         elif isinstance(tree, Seq) and isinstance(part, int) and 0 <= part < len(tree):
             mark = tree.marks[part] or mark

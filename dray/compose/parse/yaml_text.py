@@ -36,7 +36,7 @@ TOO_MANY: Final = (
     "expanding aliases, extends, variables and port ranges"
 )
 TOO_MANY_HINT: Final = "split the project, or repeat less"
-_MERGE: Final = "tag:yaml.org,2002:merge"  # `!!merge <<:`, as some programs write it
+_MERGE_KEY_TAG: Final = "tag:yaml.org,2002:merge"  # `!!merge <<:`, as some programs write it
 DOCUMENTS_MAX: Final = 50  # documents of one file; they are merged like files
 DEPTH_MAX: Final = 100  # nested mappings and lists; far above what any key needs
 
@@ -57,14 +57,14 @@ class Document:
     resets: list[Keys]
 
 
-class _Tagged:
+class _ResetOrOverride:
     """A value under a `!reset` or `!override` tag, until its path is known."""
 
-    __slots__ = ("keep", "value")
+    __slots__ = ("is_override", "value")
 
-    def __init__(self, value: Any, keep: bool) -> None:
+    def __init__(self, value: Any, is_override: bool) -> None:
         self.value = value
-        self.keep = keep
+        self.is_override = is_override
 
 
 class Budget:
@@ -88,51 +88,53 @@ def read_documents(path: str, content: bytes, problems: Problems, budget: Budget
     Raises:
         Refused: It is not YAML at all, or too large or deep.
     """
-    text = _decode(path, content, problems)
-    composer = _Composer(path, problems, budget)
+    text = _decode_or_report(path, content, problems)
+    builder = _TreeBuilder(path, problems, budget)
     documents = []
-    for root in composer.documents(text):
+    for root in builder.documents(text):
         resets: list[Keys] = []
-        clean = _untag(root, (), resets) if composer.has_tagged else root
+        clean = _extract_reset_tags(root, (), resets) if builder.has_tagged else root
         documents.append(Document(clean, resets))
     return documents
 
 
-def _decode(path: str, content: bytes, problems: Problems) -> str:
+def _decode_or_report(path: str, content: bytes, problems: Problems) -> str:
     try:
         return decode_text(content)
     except DecodingError as error:
-        place = (path, error.line, error.column)
-        problems.add(place, "", str(error), "save the file as UTF-8")
+        position = (path, error.line, error.column)
+        problems.add(position, "", str(error), "save the file as UTF-8")
         raise Refused from None
 
 
-def _untag(value: Any, path: Keys, resets: list[Keys]) -> Any:
+def _extract_reset_tags(value: Any, path: Keys, resets: list[Keys]) -> Any:
     """Take the tagged values out of a tree and note their paths."""
     if isinstance(value, Map):
         for key in list(value):
             inner = value[key]
-            if isinstance(inner, _Tagged):
+            if isinstance(inner, _ResetOrOverride):
                 resets.append((*path, key))
-                if inner.keep:
-                    value[key] = _untag(inner.value, (*path, key), [])
+                if inner.is_override:
+                    value[key] = _extract_reset_tags(inner.value, (*path, key), [])
                 else:
                     value.drop(key)
             elif isinstance(inner, (Map, Seq)):
-                _untag(inner, (*path, key), resets)
+                _extract_reset_tags(inner, (*path, key), resets)
     elif isinstance(value, Seq):
         kept = Seq(value.mark)
         for index, inner in enumerate(value):
-            if isinstance(inner, _Tagged):
+            if isinstance(inner, _ResetOrOverride):
                 resets.append((*path, index))
-                if inner.keep:
-                    kept.add(_untag(inner.value, (*path, index), []), value.marks[index])
+                if inner.is_override:
+                    kept.add(
+                        _extract_reset_tags(inner.value, (*path, index), []), value.marks[index]
+                    )
             else:
-                kept.add(_untag(inner, (*path, index), resets), value.marks[index])
+                kept.add(_extract_reset_tags(inner, (*path, index), resets), value.marks[index])
         value[:] = kept
         value.marks = kept.marks
-    elif isinstance(value, _Tagged):
-        return value.value if value.keep else None
+    elif isinstance(value, _ResetOrOverride):
+        return value.value if value.is_override else None
     return value
 
 
@@ -151,12 +153,12 @@ def _explain_yaml_error(problem: str, lines: list[str], mark: Mark) -> tuple[str
         return "has a non-breaking space, which YAML takes for a letter", "type a normal one"
     if any(text.lstrip(" ").startswith("\t") for text in (line, before)):
         return "is indented with a tab", "indent with spaces, not with tabs"
-    place = mark[2] - 1
-    if "cannot start any token" in problem and place < len(line):
-        sign = line[place]
-        return f"has a value that begins with {sign}, which YAML forbids", "put it in quotes"
+    position = mark[2] - 1
+    if "cannot start any token" in problem and position < len(line):
+        character = line[position]
+        return f"has a value that begins with {character}, which YAML forbids", "put it in quotes"
     if problem.startswith("mapping values are not allowed"):
-        if ": " in line[:place]:
+        if ": " in line[:position]:
             return "has a second colon in one line", "put the value in quotes"
         return "is indented below a line that has a value already", "indent it like its neighbours"
     if "expected key" in problem or "expected '-' indicator" in problem:
@@ -167,7 +169,7 @@ def _explain_yaml_error(problem: str, lines: list[str], mark: Mark) -> tuple[str
     return "", ""
 
 
-class _Composer:
+class _TreeBuilder:
     """Builds values from the events of one file."""
 
     def __init__(self, path: str, problems: Problems, budget: Budget) -> None:
@@ -176,14 +178,14 @@ class _Composer:
         self._budget = budget
         self.has_tagged = False  # whether a value is under `!reset` or `!override`
         self._anchors: dict[str, tuple[Any, int, int]] = {}  # value, size, height
-        self._length: dict[str, int] = {}  # characters of each anchor's value
-        self._open: set[str] = set()
+        self._characters_by_anchor: dict[str, int] = {}  # characters of each anchor's value
+        self._unfinished_anchors: set[str] = set()
 
     def documents(self, text: str) -> list[Any]:
         try:
             parser = _Loader(text)
-            self._next = parser.get_event
-            return self._stream()
+            self._next_event = parser.get_event
+            return self._parse_stream()
         except yaml.reader.ReaderError as error:
             read = text[: error.position]
             if _Loader is not yaml.SafeLoader:  # libyaml counts bytes
@@ -195,79 +197,93 @@ class _Composer:
             # What is left open is looked for where it starts, anything else where it is noticed.
             is_open = "flow" in (error.context or "") or "quoted" in (error.context or "")
             marks = (error.problem_mark, error.context_mark)
-            place = next(filter(None, reversed(marks) if is_open else marks), None)
-            mark = (self._path, place.line + 1, place.column + 1) if place else (self._path, 1, 1)
+            position = next(filter(None, reversed(marks) if is_open else marks), None)
+            mark = (
+                (self._path, position.line + 1, position.column + 1)
+                if position
+                else (self._path, 1, 1)
+            )
             context = f" {error.context}" if error.context else ""
             cause, hint = _explain_yaml_error(error.problem or "", LINE_END.split(text), mark)
             message = cause or f"is not YAML: {error.problem}{context}"
             self._problems.add(mark, "", message, hint)
         raise Refused
 
-    def _stream(self) -> list[Any]:
+    def _parse_stream(self) -> list[Any]:
         roots: list[Any] = []
         while True:
-            event = self._next()
+            event = self._next_event()
             if isinstance(event, yaml.StreamEndEvent):
                 return roots
             if isinstance(event, yaml.DocumentStartEvent):
                 if len(roots) >= DOCUMENTS_MAX:
-                    raise self._refuse(event, f"contains more than {DOCUMENTS_MAX} documents")
+                    raise self._report_fatal_error(
+                        event, f"contains more than {DOCUMENTS_MAX} documents"
+                    )
                 self._anchors.clear()
-                roots.append(self._value(self._next(), 0)[0])
+                roots.append(self._parse_value(self._next_event(), 0)[0])
 
-    def _mark(self, event: Any) -> Mark:
+    def _mark_of_event(self, event: Any) -> Mark:
         start = event.start_mark
         return (self._path, start.line + 1, start.column + 1)
 
-    def _refuse(self, event: Any, message: str, hint: str = "") -> Refused:
-        self._problems.add(self._mark(event), "", message, hint)
+    def _report_fatal_error(self, event: Any, message: str, hint: str = "") -> Refused:
+        self._problems.add(self._mark_of_event(event), "", message, hint)
         return Refused()
 
-    def _value(self, event: Any, depth: int) -> tuple[Any, int, int]:
+    def _parse_value(self, event: Any, depth: int) -> tuple[Any, int, int]:
         """Return the value that starts with an event, its size in values and its height."""
         kind = type(event)
         if kind is yaml.AliasEvent:
-            return self._alias(event, depth)
+            return self._resolve_alias(event, depth)
         before = self._budget.characters
         length = len(event.value) if kind is yaml.ScalarEvent else 0
         if not self._budget.spend(1, length):
-            raise self._refuse(event, TOO_MANY, TOO_MANY_HINT)
+            raise self._report_fatal_error(event, TOO_MANY, TOO_MANY_HINT)
         if kind is yaml.ScalarEvent:
-            built = (self._scalar(event), 1, 0)
+            built = (self._parse_scalar(event), 1, 0)
         else:
             if depth >= DEPTH_MAX:
-                raise self._refuse(event, f"is nested more than {DEPTH_MAX} levels deep")
+                raise self._report_fatal_error(
+                    event, f"is nested more than {DEPTH_MAX} levels deep"
+                )
             if event.anchor:
-                self._open.add(event.anchor)
+                self._unfinished_anchors.add(event.anchor)
             is_map = kind is yaml.MappingStartEvent
-            built = self._mapping(event, depth) if is_map else self._sequence(event, depth)
-            self._open.discard(event.anchor)
+            built = (
+                self._parse_mapping(event, depth) if is_map else self._parse_sequence(event, depth)
+            )
+            self._unfinished_anchors.discard(event.anchor)
         if event.tag in ("!reset", "!override"):
             self.has_tagged = True
-            built = (_Tagged(built[0], event.tag == "!override"), built[1], built[2])
+            built = (_ResetOrOverride(built[0], event.tag == "!override"), built[1], built[2])
         if event.anchor:
             self._anchors[event.anchor] = built
-            self._length[event.anchor] = self._budget.characters - before
+            self._characters_by_anchor[event.anchor] = self._budget.characters - before
         return built
 
-    def _alias(self, event: Any, depth: int) -> tuple[Any, int, int]:
+    def _resolve_alias(self, event: Any, depth: int) -> tuple[Any, int, int]:
         name = event.anchor
-        if name in self._open:
-            raise self._refuse(event, f"alias *{name} is inside the value that it refers to")
+        if name in self._unfinished_anchors:
+            raise self._report_fatal_error(
+                event, f"alias *{name} is inside the value that it refers to"
+            )
         if name not in self._anchors:
-            raise self._refuse(event, f"alias *{name} refers to an anchor that does not exist")
+            raise self._report_fatal_error(
+                event, f"alias *{name} refers to an anchor that does not exist"
+            )
         value, size, height = self._anchors[name]
-        if not self._budget.spend(size, self._length[name]):
-            raise self._refuse(event, TOO_MANY, TOO_MANY_HINT)
+        if not self._budget.spend(size, self._characters_by_anchor[name]):
+            raise self._report_fatal_error(event, TOO_MANY, TOO_MANY_HINT)
         if depth + height > DEPTH_MAX:
-            raise self._refuse(event, f"is nested more than {DEPTH_MAX} levels deep")
-        if isinstance(value, _Tagged):
-            return _Tagged(clone(value.value), value.keep), size, height
+            raise self._report_fatal_error(event, f"is nested more than {DEPTH_MAX} levels deep")
+        if isinstance(value, _ResetOrOverride):
+            return _ResetOrOverride(clone(value.value), value.is_override), size, height
         return clone(value), size, height
 
-    def _scalar(self, event: Any) -> Any:
+    def _parse_scalar(self, event: Any) -> Any:
         if "\0" in event.value:
-            raise self._refuse(event, "contains a zero byte")
+            raise self._report_fatal_error(event, "contains a zero byte")
         if event.implicit[0]:
             return resolve(event.value)
         if event.tag is None or event.implicit[1]:
@@ -275,32 +291,32 @@ class _Composer:
         try:
             return resolve_tagged(event.tag, event.value)
         except ValueError as error:
-            raise self._refuse(event, str(error)) from None
+            raise self._report_fatal_error(event, str(error)) from None
 
-    def _sequence(self, event: Any, depth: int) -> tuple[Any, int, int]:
-        result = Seq(self._mark(event))
+    def _parse_sequence(self, event: Any, depth: int) -> tuple[Any, int, int]:
+        result = Seq(self._mark_of_event(event))
         size, height = 1, 0
-        while type(item := self._next()) is not yaml.SequenceEndEvent:
-            value, inner_size, inner_height = self._value(item, depth + 1)
-            result.add(value, self._mark(item))
+        while type(item := self._next_event()) is not yaml.SequenceEndEvent:
+            value, inner_size, inner_height = self._parse_value(item, depth + 1)
+            result.add(value, self._mark_of_event(item))
             size += inner_size
             height = max(height, inner_height)
         return result, size, height + 1
 
-    def _mapping(self, event: Any, depth: int) -> tuple[Any, int, int]:
-        result = Map(self._mark(event))
+    def _parse_mapping(self, event: Any, depth: int) -> tuple[Any, int, int]:
+        result = Map(self._mark_of_event(event))
         marks, key_marks, path = result.marks, result.key_marks, self._path
         merged: list[Map] = []
         seen: dict[str, int] = {}
         size, height = 1, 0
-        while type(item := self._next()) is not yaml.MappingEndEvent:
-            key = self._key(item, seen)
-            value_event = self._next()
-            value, inner_size, inner_height = self._value(value_event, depth + 1)
+        while type(item := self._next_event()) is not yaml.MappingEndEvent:
+            key = self._parse_key(item, seen)
+            value_event = self._next_event()
+            value, inner_size, inner_height = self._parse_value(value_event, depth + 1)
             size += inner_size
             height = max(height, inner_height)
             if key is None:
-                merged.extend(self._merge_sources(value_event, value))
+                merged.extend(self._mappings_to_merge(value_event, value))
                 continue
             result[key] = value
             start = item.start_mark
@@ -313,34 +329,40 @@ class _Composer:
                     result.take(key, source)
         return result, size, height + 1
 
-    def _key(self, event: Any, seen: dict[str, int]) -> str | None:
+    def _parse_key(self, event: Any, seen: dict[str, int]) -> str | None:
         """Return a mapping's key; None for the merge key."""
         if type(event) is yaml.AliasEvent:
-            text = self._alias(event, 0)[0]
+            text = self._resolve_alias(event, 0)[0]
             is_plain = False
         elif type(event) is yaml.ScalarEvent:
             text, is_plain = event.value, event.implicit[0]
         else:
-            raise self._refuse(event, "a key must be text, not a mapping or a list")
+            raise self._report_fatal_error(event, "a key must be text, not a mapping or a list")
         if isinstance(text, str) and len(text) > KEY_LENGTH_MAX:
             message = f"a key has {len(text):,} characters; the limit is {KEY_LENGTH_MAX:,}"
-            raise self._refuse(event, message)
+            raise self._report_fatal_error(event, message)
         is_tagged = type(event) is yaml.ScalarEvent and event.tag
-        value = self._scalar(event) if is_plain or is_tagged else text
+        value = self._parse_scalar(event) if is_plain or is_tagged else text
         if not isinstance(value, str):
-            raise self._refuse(event, f"key {text!r} is not text", f'write it as "{text}"')
+            raise self._report_fatal_error(
+                event, f"key {text!r} is not text", f'write it as "{text}"'
+            )
         line = event.start_mark.line + 1
         if text in seen:
-            raise self._refuse(event, f"key {text!r} occurs twice, first in line {seen[text]}")
+            raise self._report_fatal_error(
+                event, f"key {text!r} occurs twice, first in line {seen[text]}"
+            )
         seen[text] = line
         if event.anchor and type(event) is yaml.ScalarEvent:
             self._anchors[event.anchor] = (text, 1, 0)
-            self._length[event.anchor] = len(text)
-        return None if text == "<<" and (is_plain or event.tag == _MERGE) else text
+            self._characters_by_anchor[event.anchor] = len(text)
+        return None if text == "<<" and (is_plain or event.tag == _MERGE_KEY_TAG) else text
 
-    def _merge_sources(self, event: Any, value: Any) -> list[Map]:
+    def _mappings_to_merge(self, event: Any, value: Any) -> list[Map]:
         candidates = value if isinstance(value, Seq) else [value]
         for candidate in candidates:
             if not isinstance(candidate, Map):
-                raise self._refuse(event, "<< can only merge a mapping or a list of mappings")
+                raise self._report_fatal_error(
+                    event, "<< can only merge a mapping or a list of mappings"
+                )
         return list(candidates)

@@ -25,7 +25,7 @@ def check_project(root: ConfigCursor, project: ProjectSpec) -> None:
 
     A problem that a `pre_start` step inherits from its service is reported only for the service.
     """
-    _check_limits(root, project)
+    _check_project_size(root, project)
     ports = {service.name: len(service.ports) for service in project.services}
     steps = {
         pre_start_name(key, number): ("services", key, "pre_start", number - 1)
@@ -33,39 +33,39 @@ def check_project(root: ConfigCursor, project: ProjectSpec) -> None:
         for number, _ in enumerate(service.at("pre_start").items(), start=1)
     }
     for name in steps:
-        if (place := root.at("services", name)).is_given:
-            place.fault(f"is also the name of a pre_start step of {steps[name][1]}", "rename it")
+        if (cursor := root.at("services", name)).is_given:
+            cursor.fault(f"is also the name of a pre_start step of {steps[name][1]}", "rename it")
     routes = {
         service.name: route_places(root.at("services", service.name))
         for service in project.services
         if service.dray.ingress
     }
     reported: set[tuple[object, ...]] = set()
-    everything = contradictions(project, list(ports))
-    for refusal in takewhile(lambda _: not root.sheet.is_full, everything):
+    problems = contradictions(project, list(ports))
+    for refusal in takewhile(lambda _: not root.sheet.is_full, problems):
         path: tuple[str | int, ...] = refusal.path
         if path[0] == "services" and (step_path := steps.get(str(path[1]))) is not None:
             if (step_path[1], *path[2:], refusal.message) in reported:
                 continue
             path = step_path
         reported.add((*path[1:], refusal.message))
-        place = root
+        cursor = root
         if path[2:4] == (KEY, "ingress"):  # or Uncloud's key, which stands for the same
             assert isinstance(path[4], int)
-            place, path = routes[str(path[1])][path[4]], ()
+            cursor, path = routes[str(path[1])][path[4]], ()
         for step in path:
             if isinstance(step, str):
-                place = place.at(step)
+                cursor = cursor.at(step)
                 continue
-            items = place.items()
+            items = cursor.items()
             # A range is one line of the file and several ports: then all of the list is named.
-            is_whole = place.name != "ports" or len(items) == ports[str(refusal.path[1])]
-            place = items[step] if is_whole and step < len(items) else place
-        note = place.problem if refusal.is_mistake else place.fault
-        note(refusal.message, refusal.hint)
+            maps_one_to_one = cursor.name != "ports" or len(items) == ports[str(refusal.path[1])]
+            cursor = items[step] if maps_one_to_one and step < len(items) else cursor
+        report = cursor.problem if refusal.is_mistake else cursor.fault
+        report(refusal.message, refusal.hint)
 
 
-def _check_limits(root: ConfigCursor, project: ProjectSpec) -> None:
+def _check_project_size(root: ConfigCursor, project: ProjectSpec) -> None:
     if len(project.services) > SERVICES_MAX:
         message = f"there are {len(project.services):,}; the limit is {SERVICES_MAX:,}"
         root.at("services").fault(message, "split the project")
@@ -74,8 +74,10 @@ def _check_limits(root: ConfigCursor, project: ProjectSpec) -> None:
         root.at("configs" if project.configs else "secrets").fault(message, "split the project")
     for service in project.services:
         if service.mode.replicas > REPLICAS_MAX:
-            place = root.at("services", service.name)
-            place = (
-                place.at("scale") if place.at("scale").is_given else place.at("deploy", "replicas")
+            cursor = root.at("services", service.name)
+            cursor = (
+                cursor.at("scale")
+                if cursor.at("scale").is_given
+                else cursor.at("deploy", "replicas")
             )
-            place.fault(f"{service.mode.replicas} is not from 0 to {REPLICAS_MAX}")
+            cursor.fault(f"{service.mode.replicas} is not from 0 to {REPLICAS_MAX}")

@@ -31,14 +31,14 @@ from dray.templates.swarm import NO_STACK
 __all__ = ["FINDINGS_MAX", "to_project"]
 
 FINDINGS_MAX: Final = 1000  # findings of one kind that are listed
-_PLACEHOLDER_NAME: Final = "project"
+_FALLBACK_PROJECT_NAME: Final = "project"
 _LAST_POSITION: Final = Position("\U0010ffff", 0, 0)
 _LISTED_PATHS_MAX: Final = 3  # further paths that a warning lists; above this, only their count
-_OLDER_LIMITS: Final = {"cpus": "cpus", "memory": "mem_limit"}
+_LEGACY_LIMIT_KEYS: Final = {"cpus": "cpus", "memory": "mem_limit"}
 
 
 @dataclass(frozen=True, slots=True)
-class _Rewritten:
+class _RewrittenConfigView:
     """A view of a rewritten config; new values take their parent's source position."""
 
     view: CanonicalView
@@ -65,7 +65,7 @@ def to_project(
 ) -> Projected:
     """Return the project spec, with all errors and all unsupported or ignored keys.
 
-    Never raises for what a config says. Deterministic; the order of keys does not matter.
+    Never raises for an invalid config. Deterministic; the order of keys does not matter.
 
     Args:
         canonical: The normalised project.
@@ -76,7 +76,7 @@ def to_project(
         is_stack: A service that no active profile enables has a `deploy:`.
     """
     rewrite = rewrite_references(canonical.config)
-    canonical = _Rewritten(canonical, rewrite.config)
+    canonical = _RewrittenConfigView(canonical, rewrite.config)
     # Unknown keys below x-dray get better messages from its own reader.
     all_findings = [
         finding
@@ -85,55 +85,63 @@ def to_project(
     ]
     refused = [finding for finding in all_findings if finding.is_refused]
     dropped = [finding for finding in refused if allow_ignored and not finding.row.is_vital]
-    sheet = ConversionState(canonical, frozenset(finding.path for finding in dropped))
-    sheet.ignored += [sheet.finding(*each) for each in rewrite.ignored]
-    sheet.faults += [sheet.finding(*each) for each in rewrite.refused]
-    project, builds = _project(ConfigCursor(sheet, rewrite.config), awaited, is_stack=is_stack)
-    refused += _find_unread(sheet, refused)
-    meaningless = [finding for finding in all_findings if not finding.is_refused]
+    state = ConversionState(canonical, frozenset(finding.path for finding in dropped))
+    state.ignored += [state.finding(*item) for item in rewrite.ignored]
+    state.faults += [state.finding(*item) for item in rewrite.refused]
+    project, builds = _convert_project(
+        ConfigCursor(state, rewrite.config), awaited, is_stack=is_stack
+    )
+    refused += _find_unread_keys(state, refused)
+    ignored = [finding for finding in all_findings if not finding.is_refused]
     kept = [
         finding
         for finding in refused
-        if finding.path not in sheet.dropped and not _is_already_reported(sheet, finding)
+        if finding.path not in state.dropped and not _is_already_reported(state, finding)
     ]
     return Projected(
         project=project,
         builds=builds,
-        refusals=_problems(sheet, (finding for finding in kept if not finding.row.is_vital)),
+        refusals=_findings_to_problems(
+            state, (finding for finding in kept if not finding.row.is_vital)
+        ),
         faults=_sort_problems(
             (
-                *sheet.faults,
-                *_problems(sheet, (finding for finding in kept if finding.row.is_vital)),
+                *state.faults,
+                *_findings_to_problems(
+                    state, (finding for finding in kept if finding.row.is_vital)
+                ),
             )
         ),
         ignored=_sort_problems(
             (
-                *_merge_duplicates([*_problems(sheet, meaningless), *sheet.ignored]),
-                *_dropped_warnings(sheet, dropped),
-                *_forced_stop_first_warnings(sheet, project),
-                *_merge_duplicates(_data_risk_warnings(sheet, project)),
+                *_merge_duplicate_warnings(
+                    [*_findings_to_problems(state, ignored), *state.ignored]
+                ),
+                *_dropped_key_warnings(state, dropped),
+                *_forced_stop_first_warnings(state, project),
+                *_merge_duplicate_warnings(_data_risk_warnings(state, project)),
             )
         ),
-        problems=_sort_problems(sheet.problems),
+        problems=_sort_problems(state.problems),
     )
 
 
-def _merge_duplicates(notes: Iterable[Problem]) -> Iterable[Problem]:
+def _merge_duplicate_warnings(warnings: Iterable[Problem]) -> Iterable[Problem]:
     """Merge warnings with the same message into one that lists the other paths."""
-    kinds: dict[str, list[Problem]] = {}
-    for each in _sort_problems(notes):
-        kinds.setdefault(each.message, []).append(each)
-    for first, *others in kinds.values():
+    by_message: dict[str, list[Problem]] = {}
+    for item in _sort_problems(warnings):
+        by_message.setdefault(item.message, []).append(item)
+    for first, *others in by_message.values():
         paths = [other.path for other in others]
         shown = ", ".join(paths) if len(paths) <= _LISTED_PATHS_MAX else f"{len(paths)} more places"
         yield replace(first, hint=f"also {shown}") if paths else first
 
 
-def _dropped_warnings(sheet: ConversionState, dropped: list[Finding]) -> list[Problem]:
-    return [sheet.finding(finding.path, finding.ignored_message) for finding in dropped]
+def _dropped_key_warnings(state: ConversionState, dropped: list[Finding]) -> list[Problem]:
+    return [state.finding(finding.path, finding.ignored_message) for finding in dropped]
 
 
-def _forced_stop_first_warnings(sheet: ConversionState, project: ProjectSpec) -> Iterator[Problem]:
+def _forced_stop_first_warnings(state: ConversionState, project: ProjectSpec) -> Iterator[Problem]:
     """Yield each `order: start-first` of a service whose old task has to stop first."""
     for service in project.services:
         reason = stop_first_reason(service)
@@ -141,10 +149,10 @@ def _forced_stop_first_warnings(sheet: ConversionState, project: ProjectSpec) ->
         for key, order in orders.items():
             if reason and order is UpdateOrder.START_FIRST:
                 path = ("services", service.name, "deploy", key, "order")
-                yield sheet.finding(path, f"the old task stops first: {reason}")
+                yield state.finding(path, f"the old task stops first: {reason}")
 
 
-def _data_risk_warnings(sheet: ConversionState, project: ProjectSpec) -> Iterator[Problem]:
+def _data_risk_warnings(state: ConversionState, project: ProjectSpec) -> Iterator[Problem]:
     """Yield the settings with which an update can lose or corrupt the data in a volume."""
     for service in project.services:
         mounts = service.task.container.mounts
@@ -160,21 +168,21 @@ def _data_risk_warnings(sheet: ConversionState, project: ProjectSpec) -> Iterato
                 if project.name == NO_STACK
                 else "with start-first each task gets new anonymous volumes; old ones are kept"
             )
-            yield sheet.finding(("services", service.name, "volumes"), message)
+            yield state.finding(("services", service.name, "volumes"), message)
         if overlaps and any(mount.source for mount in written):
             message = "old and new task write to one volume at once; a database needs stop-first"
             path = ("services", service.name, "deploy", "update_config", "order")
-            yield sheet.finding(path, message)
+            yield state.finding(path, message)
 
 
-def _is_already_reported(sheet: ConversionState, finding: Finding) -> bool:
+def _is_already_reported(state: ConversionState, finding: Finding) -> bool:
     """Return whether an unknown key already has a more specific error."""
-    return finding.is_unknown and sheet.is_noted(finding.path)
+    return finding.is_unknown and state.is_noted(finding.path)
 
 
-def _problems(sheet: ConversionState, items: Iterable[Finding]) -> tuple[Problem, ...]:
+def _findings_to_problems(state: ConversionState, items: Iterable[Finding]) -> tuple[Problem, ...]:
     return _sort_problems(
-        sheet.finding(finding.path, finding.message, finding.hint) for finding in items
+        state.finding(finding.path, finding.message, finding.hint) for finding in items
     )
 
 
@@ -191,108 +199,111 @@ def _sort_problems(problems: Iterable[Problem]) -> tuple[Problem, ...]:
     return (*ordered[:FINDINGS_MAX], rest)
 
 
-def _find_unread(sheet: ConversionState, refused: list[Finding]) -> list[Finding]:
+def _find_unread_keys(state: ConversionState, refused: list[Finding]) -> list[Finding]:
     """Return supported keys that the conversion never read, so that none is silently dropped."""
-    above = {finding.path for finding in refused}
-    left: list[Finding] = []
-    for path in sheet.unread(sheet.view.config):
+    refused_paths = {finding.path for finding in refused}
+    unread: list[Finding] = []
+    for path in state.unread(state.view.config):
         row = row_of(path)
-        is_refused = any(path[:length] in above for length in range(1, len(path) + 1))
+        is_refused = any(path[:length] in refused_paths for length in range(1, len(path) + 1))
         if not is_refused and (row is None or row.treatment is Treatment.HONOURED):
-            left.append(unknown(path))
-    return left
+            unread.append(unknown(path))
+    return unread
 
 
-def _project(
-    root: ConfigCursor, awaited_off: frozenset[str], *, is_stack: bool
+def _convert_project(
+    root: ConfigCursor, awaited_by_disabled: frozenset[str], *, is_stack: bool
 ) -> tuple[ProjectSpec, tuple[Build, ...]]:
-    name = _name(root.at("name"))
+    name = _parse_project_name(root.at("name"))
     root.at("include").mark()
     raw_name = root.at("name").text() or name
     extensions = xdray.project_extensions(root.at(xdray.KEY))
     services = root.at("services").entries()
-    awaited = find_awaited_jobs(services, awaited_off)
-    is_stack = is_stack or any(place.at("deploy").is_given for _, place in services)
+    awaited = find_awaited_jobs(services, awaited_by_disabled)
+    is_stack = is_stack or any(cursor.at("deploy").is_given for _, cursor in services)
     in_file = [
-        service_spec(place, raw_name, is_stack=is_stack, awaited_by=awaited.get(key, ""))
-        for key, place in services
+        service_spec(cursor, raw_name, is_stack=is_stack, awaited_by=awaited.get(key, ""))
+        for key, cursor in services
     ]
     with_hooks = [
-        with_pre_start_jobs(place, spec) for (_, place), spec in zip(services, in_file, strict=True)
+        with_pre_start_jobs(cursor, spec)
+        for (_, cursor), spec in zip(services, in_file, strict=True)
     ]
-    used = _used_sources(root, in_file)
+    used = _used_configs_and_secrets(root, in_file)
 
-    def given(section: str) -> list[tuple[str, ConfigCursor]]:
+    def usable_entries(section: str) -> list[tuple[str, ConfigCursor]]:
         listed = root.at(section).entries()
-        return [each for each in listed if each[0] in used or not is_left_out(each[1])]
+        return [item for item in listed if item[0] in used or not is_left_out(item[1])]
 
     project = ProjectSpec(
         name=name,
-        services=tuple(sorted(chain.from_iterable(with_hooks), key=lambda each: each.name)),
-        networks=tuple(network(*each, raw_name) for each in root.at("networks").entries()),
-        volumes=tuple(volume(*each, raw_name) for each in root.at("volumes").entries()),
-        configs=tuple(config(*each, raw_name) for each in given("configs")),
-        secrets=tuple(secret(*each, raw_name) for each in given("secrets")),
+        services=tuple(sorted(chain.from_iterable(with_hooks), key=lambda item: item.name)),
+        networks=tuple(network(*item, raw_name) for item in root.at("networks").entries()),
+        volumes=tuple(volume(*item, raw_name) for item in root.at("volumes").entries()),
+        configs=tuple(config(*item, raw_name) for item in usable_entries("configs")),
+        secrets=tuple(secret(*item, raw_name) for item in usable_entries("secrets")),
         policy=extensions.policy,
         gang=extensions.gang,
         labels=extensions.labels,
     )
     project = with_placeholders(with_job_volumes(with_per_replica_volumes(project)))
     check_project(root, project)
-    names = {service.name for service in in_file}  # others are made of hooks
+    names = {service.name for service in in_file}  # the others are pre_start jobs
     for service in project.services:
         if service.name in names:
-            _check_engine(root.at("services", service.name), service)
-    builds = (_build(service, raw_name) for _, service in services)
+            _report_engine_problems(root.at("services", service.name), service)
+    builds = (_convert_build(service, raw_name) for _, service in services)
     return project, tuple(build for build in builds if build is not None)
 
 
-def _used_sources(root: ConfigCursor, services: Iterable[ServiceSpec]) -> frozenset[str]:
+def _used_configs_and_secrets(
+    root: ConfigCursor, services: Iterable[ServiceSpec]
+) -> frozenset[str]:
     """Return the keys of the configs and secrets that services, their builds or routes name."""
     sources = {
-        each.source
+        item.source
         for service in services
-        for each in (*service.task.container.configs, *service.task.container.secrets)
+        for item in (*service.task.container.configs, *service.task.container.secrets)
     }
     sources |= {route.certificate for service in services for route in service.dray.ingress}
     for _, service in root.at("services").entries():
-        sources |= {each.at("source").text() for each in service.at("build", "secrets").items()}
+        sources |= {item.at("source").text() for item in service.at("build", "secrets").items()}
     return frozenset(sources)
 
 
-def _check_engine(service: ConfigCursor, spec: ServiceSpec) -> None:
+def _report_engine_problems(service: ConfigCursor, spec: ServiceSpec) -> None:
     """Record what Docker would reject, with its position, unless it already has an error."""
     for path, message, hint in engine_problems(spec):
-        place = _find_mount(service, path[1]) if path[0] == "volumes" else service.at(*path)
-        older = _OLDER_LIMITS.get(path[-1], "") if path[0] == "deploy" else ""
-        place = service.at(older) if older and not place.is_given else place
-        if place.path not in place.sheet.above_noted:
-            place.fault(message, hint)
+        cursor = _find_mount(service, path[1]) if path[0] == "volumes" else service.at(*path)
+        legacy_key = _LEGACY_LIMIT_KEYS.get(path[-1], "") if path[0] == "deploy" else ""
+        cursor = service.at(legacy_key) if legacy_key and not cursor.is_given else cursor
+        if cursor.path not in cursor.sheet.above_noted:
+            cursor.fault(message, hint)
 
 
 def _find_mount(service: ConfigCursor, target: str) -> ConfigCursor:
-    """Return the place of what is mounted on a target."""
-    short = [each for each in service.at("tmpfs").items() if each.text().split(":")[0] == target]
-    long = [each for each in service.at("volumes").items() if each.at("target").text() == target]
+    """Return the cursor of the mount with this target."""
+    short = [item for item in service.at("tmpfs").items() if item.text().split(":")[0] == target]
+    long = [item for item in service.at("volumes").items() if item.at("target").text() == target]
     return next(iter((*short, *long)), service.at("volumes"))
 
 
-def _name(place: ConfigCursor) -> str:
-    """Return the project's name; one that the cluster does not take is a fault."""
-    text = place.text()
+def _parse_project_name(cursor: ConfigCursor) -> str:
+    """Return the project's name; an invalid one is recorded as an error."""
+    text = cursor.text()
     try:
         return check_project_name(text)
     except DrayError as error:
-        place.fault(error.message, error.hint)
-        return dns_label(text) or _PLACEHOLDER_NAME
+        cursor.fault(error.message, error.hint)
+        return dns_label(text) or _FALLBACK_PROJECT_NAME
 
 
-def _build(service: ConfigCursor, project: str) -> Build | None:
-    place = service.at("build")
-    if not place.is_given:
+def _convert_build(service: ConfigCursor, project: str) -> Build | None:
+    cursor = service.at("build")
+    if not cursor.is_given:
         return None
-    place.mark()
+    cursor.mark()
     name = service.name
     image = service.at("image").text() or default_image(project, name)
-    options = place.value if isinstance(place.value, dict) else {"context": place.text()}
+    options = cursor.value if isinstance(cursor.value, dict) else {"context": cursor.text()}
     return Build(name, image, options)

@@ -33,13 +33,13 @@ from dray.model import (
 __all__ = ["endpoint_mode", "mode", "placement", "restart", "update"]
 
 REPLICAS_MAX: Final = 2_000_000  # tasks of one cluster: what the scheduler is built for
-_MODES: Final = {
+_SERVICE_MODES: Final = {
     "replicated": ServiceModeKind.REPLICATED,
     "global": ServiceModeKind.GLOBAL,
     "replicated-job": ServiceModeKind.REPLICATED_JOB,
     "global-job": ServiceModeKind.GLOBAL_JOB,
 }
-_AS_JOBS: Final = {
+_JOB_MODE_BY_MODE: Final = {
     ServiceModeKind.REPLICATED: ServiceModeKind.REPLICATED_JOB,
     ServiceModeKind.GLOBAL: ServiceModeKind.GLOBAL_JOB,
 }
@@ -48,30 +48,30 @@ _ENDPOINT_MODES: Final = {
     "vip": EndpointMode.VIP,
     "dnsrr": EndpointMode.DNSRR,
 }
-_LEGACY_CONDITIONS: Final = {
+_LEGACY_RESTART_CONDITIONS: Final = {
     "no": RestartCondition.NONE,
     "always": RestartCondition.ANY,
     "on-failure": RestartCondition.ON_FAILURE,
     "unless-stopped": RestartCondition.UNLESS_STOPPED,
 }
-_CONDITIONS: Final = {  # `docker compose` takes the older words here, too
+_RESTART_CONDITIONS: Final = {  # `docker compose` also accepts the `restart` values
     "any": RestartCondition.ANY,
     "none": RestartCondition.NONE,
-    **_LEGACY_CONDITIONS,
+    **_LEGACY_RESTART_CONDITIONS,
 }
-_ACTIONS: Final = {
+_FAILURE_ACTIONS: Final = {
     "": FailureAction.PAUSE,
     "pause": FailureAction.PAUSE,
     "continue": FailureAction.CONTINUE,
     "rollback": FailureAction.ROLLBACK,
 }
-_ORDERS: Final = {
+_UPDATE_ORDERS: Final = {
     "": UpdateOrder.STOP_FIRST,
     "stop-first": UpdateOrder.STOP_FIRST,
     "start-first": UpdateOrder.START_FIRST,
 }
-_CONSTRAINT: Final = re.compile(r"([^\s=!]+)\s*(==|!=)\s*(.*)")
-_MISSPELT: Final = {  # common misspellings of prefixes, and their corrections
+_CONSTRAINT_PATTERN: Final = re.compile(r"([^\s=!]+)\s*(==|!=)\s*(.*)")
+_LABEL_PREFIX_CORRECTIONS: Final = {  # common misspellings of prefixes, and their corrections
     "node.label.": NODE_LABELS,
     "labels.": NODE_LABELS,
     "label.": NODE_LABELS,
@@ -95,22 +95,22 @@ def mode(
         labelled: How many tasks a run has by the labels of swarm-cronjob, whose services are not
             written as jobs; None: it has none of them.
     """
-    place = service.at("deploy", "mode")
-    text = place.text() or ("replicated-job" if is_scheduled or awaited_by else "replicated")
-    kind = _MODES.get(text)
+    cursor = service.at("deploy", "mode")
+    text = cursor.text() or ("replicated-job" if is_scheduled or awaited_by else "replicated")
+    kind = _SERVICE_MODES.get(text)
     if kind is None:
-        place.fault(f"{text!r} is not a mode", f"write {', '.join(_MODES)}")
+        cursor.fault(f"{text!r} is not a mode", f"write {', '.join(_SERVICE_MODES)}")
         kind = ServiceModeKind.REPLICATED
     if labelled is not None or awaited_by:
-        kind = _AS_JOBS.get(kind, kind)
+        kind = _JOB_MODE_BY_MODE.get(kind, kind)
     if is_scheduled and kind not in JOB_KINDS:
-        place.fault(
+        cursor.fault(
             f"a service with x-dray.schedule is a job, not {text}", "write mode: replicated-job"
         )
     replicas = _parse_replicas(service)
     if kind in GLOBAL_KINDS:
         if replicas is not None:
-            _replicas_place(service).fault(
+            _replicas_cursor(service).fault(
                 f"a {text} service runs one task on every node, and takes no number of replicas",
                 "remove replicas, or write mode: replicated",
             )
@@ -120,38 +120,40 @@ def mode(
     return ServiceMode(kind, replicas=1 if replicas is None else replicas)
 
 
-def _replicas_place(service: ConfigCursor) -> ConfigCursor:
+def _replicas_cursor(service: ConfigCursor) -> ConfigCursor:
     newer = service.at("deploy", "replicas")
     return newer if newer.is_given else service.at("scale")
 
 
 def _parse_replicas(service: ConfigCursor) -> int | None:
     service.at("scale").maybe_integer()
-    place = _replicas_place(service)
-    replicas = place.maybe_integer()
+    cursor = _replicas_cursor(service)
+    replicas = cursor.maybe_integer()
     if replicas is not None and not 0 <= replicas <= REPLICAS_MAX:
-        place.fault(f"{replicas} is not a number of replicas", f"write 0 to {REPLICAS_MAX}")
+        cursor.fault(f"{replicas} is not a number of replicas", f"write 0 to {REPLICAS_MAX}")
         return 1
     return replicas
 
 
-def endpoint_mode(place: ConfigCursor) -> EndpointMode:
+def endpoint_mode(cursor: ConfigCursor) -> EndpointMode:
     """Return the endpoint mode: a virtual IP or DNS round-robin."""
-    text = place.text()
+    text = cursor.text()
     if text not in _ENDPOINT_MODES:
-        place.fault(f"{text!r} is not an endpoint mode", "write vip or dnsrr")
+        cursor.fault(f"{text!r} is not an endpoint mode", "write vip or dnsrr")
     return _ENDPOINT_MODES.get(text, EndpointMode.VIP)
 
 
-# ---- where --------------------------------------------------------------------------------------
+# ---- placement----------------------------------------------------------------------------------
 
 
 def placement(service: ConfigCursor) -> Placement:
     """Return a service's placement constraints and preferences."""
-    place = service.at("deploy", "placement")
-    constraints = [_parse_constraint(item) for item in place.at("constraints").items()]
-    spread = [_parse_spread(item.at("spread")) for item in place.at("preferences").items()]
-    per_node = place.at("max_replicas_per_node")
+    cursor = service.at("deploy", "placement")
+    constraints = [_parse_constraint(item) for item in cursor.at("constraints").items()]
+    spread = [
+        _parse_spread_preference(item.at("spread")) for item in cursor.at("preferences").items()
+    ]
+    per_node = cursor.at("max_replicas_per_node")
     replicas_max = per_node.whole()
     if replicas_max < 0:
         per_node.fault(f"{replicas_max} is not a number of replicas", "0 means no limit")
@@ -162,46 +164,46 @@ def placement(service: ConfigCursor) -> Placement:
     )
 
 
-def _parse_constraint(place: ConfigCursor) -> PlacementConstraint | None:
-    text = place.text()
-    match = _CONSTRAINT.fullmatch(text.strip())
+def _parse_constraint(cursor: ConfigCursor) -> PlacementConstraint | None:
+    text = cursor.text()
+    match = _CONSTRAINT_PATTERN.fullmatch(text.strip())
     if match is None:
-        place.fault(f"{text!r} is not a constraint", "write it as node.labels.disk == ssd")
+        cursor.fault(f"{text!r} is not a constraint", "write it as node.labels.disk == ssd")
         return None
     key, sign, value = match.groups()
-    name = _parse_attribute(place, key)
+    name = _parse_node_attribute(cursor, key)
     if not name:
         return None
     if not value:
-        place.fault(f"{text!r} has no value to compare with", f"write it as {key} {sign} value")
+        cursor.fault(f"{text!r} has no value to compare with", f"write it as {key} {sign} value")
         return None
     if name == "node.ip" and subnet_of(value) is None:
-        place.fault(f"{value!r} is not an address", "write one, or a subnet such as 10.0.0.0/24")
+        cursor.fault(f"{value!r} is not an address", "write one, or a subnet such as 10.0.0.0/24")
         return None
     operator = ConstraintOp.EQUAL if sign == "==" else ConstraintOp.NOT_EQUAL
     return PlacementConstraint(name, operator, value)
 
 
-def _parse_attribute(place: ConfigCursor, key: str) -> str:
+def _parse_node_attribute(cursor: ConfigCursor, key: str) -> str:
     """Return the attribute that a key names; empty after noting that there is none."""
     name = attribute_name(key)
     if not name:
-        place.fault(f"nodes have no attribute {key!r}", _attribute_hint(key))
+        cursor.fault(f"nodes have no attribute {key!r}", _unknown_attribute_hint(key))
     return name
 
 
-def _attribute_hint(key: str) -> str:
+def _unknown_attribute_hint(key: str) -> str:
     """Return a hint for an unknown node attribute."""
-    for beginning, meant in _MISSPELT.items():
-        if key.lower().startswith(beginning):
-            return f"did you mean {meant}{key[len(beginning) :]}?"
+    for prefix, correction in _LABEL_PREFIX_CORRECTIONS.items():
+        if key.lower().startswith(prefix):
+            return f"did you mean {correction}{key[len(prefix) :]}?"
     if key in ("node", "hostname", "id", "role", "ip"):
         return f"did you mean node.{'id' if key == 'node' else key}?"
     return f"available are {NODE_LABELS}…, {ENGINE_LABELS}…, {', '.join(NODE_ATTRIBUTES)}…"
 
 
-def _parse_spread(place: ConfigCursor) -> str:
-    return _parse_attribute(place, place.text())
+def _parse_spread_preference(cursor: ConfigCursor) -> str:
+    return _parse_node_attribute(cursor, cursor.text())
 
 
 # ---- restart and update --------------------------------------------------------------------------
@@ -227,55 +229,55 @@ def restart(
         is_scheduled: It is a job that runs by the clock or by hand.
         awaited_by: The service that waits for it to complete; "": none does.
     """
-    older = _legacy_restart(service.at("restart"))
-    place = service.at("deploy", "restart_policy")
+    legacy_policy = _parse_legacy_restart(service.at("restart"))
+    cursor = service.at("deploy", "restart_policy")
     default = RestartCondition.ANY if is_stack and not is_job else RestartCondition.NONE
     default = RestartCondition.ON_FAILURE if is_job and not is_scheduled else default
-    if place.value is None:
-        policy = older or RestartPolicy(default)
+    if cursor.value is None:
+        policy = legacy_policy or RestartPolicy(default)
     else:
         policy = RestartPolicy(
-            condition=_parse_condition(place.at("condition"), default),
-            delay_s=place.at("delay").duration(5.0),
-            attempts_max=_parse_max_attempts(place.at("max_attempts")),
-            window_s=place.at("window").duration(),
+            condition=_parse_restart_condition(cursor.at("condition"), default),
+            delay_s=cursor.at("delay").duration(5.0),
+            attempts_max=_parse_max_attempts(cursor.at("max_attempts")),
+            window_s=cursor.at("window").duration(),
         )
-    endless = (RestartCondition.ANY, RestartCondition.UNLESS_STOPPED)
-    if is_job and policy.condition in endless:
-        source = place.at("condition") if place.is_given else service.at("restart")
+    always_restarting = (RestartCondition.ANY, RestartCondition.UNLESS_STOPPED)
+    if is_job and policy.condition in always_restarting:
+        source = cursor.at("condition") if cursor.is_given else service.at("restart")
         reason = f", and {awaited_by} waits for this one to complete" if awaited_by else ""
         source.ignore(f"a job runs again only after a failure{reason}")
         policy = replace(policy, condition=RestartCondition.ON_FAILURE)
     return policy
 
 
-def _parse_condition(place: ConfigCursor, default: RestartCondition) -> RestartCondition:
-    text = place.text()
+def _parse_restart_condition(cursor: ConfigCursor, default: RestartCondition) -> RestartCondition:
+    text = cursor.text()
     if not text:
         return default
-    if text not in _CONDITIONS:
-        place.fault(f"{text!r} is not a condition", "write any, on-failure or none")
-    return _CONDITIONS.get(text, default)
+    if text not in _RESTART_CONDITIONS:
+        cursor.fault(f"{text!r} is not a condition", "write any, on-failure or none")
+    return _RESTART_CONDITIONS.get(text, default)
 
 
-def _parse_max_attempts(place: ConfigCursor) -> int | None:
-    attempts = place.maybe_integer()
+def _parse_max_attempts(cursor: ConfigCursor) -> int | None:
+    attempts = cursor.maybe_integer()
     if attempts is not None and attempts < 0:
-        place.fault(f"{attempts} is not a number of attempts")
+        cursor.fault(f"{attempts} is not a number of attempts")
         return None
     return attempts
 
 
-def _legacy_restart(place: ConfigCursor) -> RestartPolicy | None:
-    text = "no" if place.value is False else place.text()
+def _parse_legacy_restart(cursor: ConfigCursor) -> RestartPolicy | None:
+    text = "no" if cursor.value is False else cursor.text()
     if not text:
-        place.mark()
+        cursor.mark()
         return None
     word, colon, count = text.partition(":")
-    condition = _LEGACY_CONDITIONS.get(word)
+    condition = _LEGACY_RESTART_CONDITIONS.get(word)
     is_count = count.isascii() and count.isdecimal() and len(count) <= 9
     if condition is None or (colon and not (word == "on-failure" and is_count)):
-        place.fault(
+        cursor.fault(
             f"{text!r} is not a restart policy",
             "write no, always, on-failure[:3] or unless-stopped",
         )
@@ -283,31 +285,35 @@ def _legacy_restart(place: ConfigCursor) -> RestartPolicy | None:
     return RestartPolicy(condition, attempts_max=int(count) if colon else None)
 
 
-def update(place: ConfigCursor, *, is_rollback: bool = False) -> UpdatePolicy:
+def update(cursor: ConfigCursor, *, is_rollback: bool = False) -> UpdatePolicy:
     """Return `update_config` or `rollback_config` with Swarm's defaults."""
     default = UpdatePolicy()
-    if not place.value:
+    if not cursor.value:
         return default
-    action = place.at("failure_action").text()
-    if action not in _ACTIONS or (is_rollback and action == "rollback"):
+    action = cursor.at("failure_action").text()
+    if action not in _FAILURE_ACTIONS or (is_rollback and action == "rollback"):
         known = "pause or continue" if is_rollback else "pause, continue or rollback"
-        place.at("failure_action").fault(f"{action!r} is not a valid action here", f"write {known}")
-    order = place.at("order").text()
-    if order not in _ORDERS:
-        place.at("order").fault(f"{order!r} is not an order", "write stop-first or start-first")
-    parallelism = place.at("parallelism").whole(default.parallelism)
+        cursor.at("failure_action").fault(
+            f"{action!r} is not a valid action here", f"write {known}"
+        )
+    order = cursor.at("order").text()
+    if order not in _UPDATE_ORDERS:
+        cursor.at("order").fault(f"{order!r} is not an order", "write stop-first or start-first")
+    parallelism = cursor.at("parallelism").whole(default.parallelism)
     if parallelism < 0:
-        place.at("parallelism").fault(
+        cursor.at("parallelism").fault(
             f"{parallelism} is not a number of tasks", "write 0 for all at once"
         )
-    ratio = place.at("max_failure_ratio").ratio()
+    ratio = cursor.at("max_failure_ratio").ratio()
     if not 0 <= ratio <= 1:
-        place.at("max_failure_ratio").fault(f"{ratio:g} is not a ratio from 0 to 1", "write 0 to 1")
+        cursor.at("max_failure_ratio").fault(
+            f"{ratio:g} is not a ratio from 0 to 1", "write 0 to 1"
+        )
     return UpdatePolicy(
         parallelism=max(parallelism, 0),
-        delay_s=place.at("delay").duration(default.delay_s),
-        failure_action=_ACTIONS.get(action, default.failure_action),
-        monitor_s=place.at("monitor").duration(default.monitor_s),
+        delay_s=cursor.at("delay").duration(default.delay_s),
+        failure_action=_FAILURE_ACTIONS.get(action, default.failure_action),
+        monitor_s=cursor.at("monitor").duration(default.monitor_s),
         failure_ratio_max=ratio if 0 <= ratio <= 1 else 0.0,
-        order=_ORDERS.get(order, default.order),
+        order=_UPDATE_ORDERS.get(order, default.order),
     )

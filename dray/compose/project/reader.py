@@ -1,6 +1,6 @@
 """Provides typed access to a canonical config, and tracks which values were never read.
 
-A `ConfigCursor` is a cursor: a value with its key path. Reading it marks the path as read in the
+A `ConfigCursor` is a value with its key path. Reading it marks the path as read in the
 `ConversionState`, the state that all cursors of one conversion share, where errors are also
 recorded with their positions. `ConversionState.unread` finds values that the conversion never read
 and would have silently dropped.
@@ -103,7 +103,7 @@ class ConversionState:
 
     @property
     def is_full(self) -> bool:
-        """Whether there are so many problems that looking for more is no use."""
+        """Whether the limit of reported errors is reached."""
         return len(self.problems) >= PROBLEMS_MAX
 
     def is_dropped(self, path: Path) -> bool:
@@ -133,53 +133,44 @@ class ConversionState:
             yield path
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class ConfigCursor:
     """A cursor at one key path of the config; its value is None when absent or null.
 
     One is created for every possible key, so it is small and builds its path on demand.
     """
 
-    __slots__ = ("_above", "_step", "sheet", "value")
-
-    def __init__(
-        self,
-        sheet: ConversionState,
-        value: object,
-        above: ConfigCursor | None = None,
-        step: Step = "",
-    ) -> None:
-        """Create the root cursor, or the cursor at a key or index of a parent."""
-        self.sheet = sheet
-        self.value = value
-        self._above = above
-        self._step = step
+    sheet: ConversionState
+    value: object
+    _parent: ConfigCursor | None = None
+    _key_or_index: Step = ""
 
     @property
     def path(self) -> Path:
         """The key path from the root."""
         steps: list[Step] = []
-        place = self
-        while place._above is not None:
-            steps.append(place._step)
-            place = place._above
+        cursor = self
+        while cursor._parent is not None:
+            steps.append(cursor._key_or_index)
+            cursor = cursor._parent
         return tuple(reversed(steps))
 
     @property
     def name(self) -> str:
-        """The key of this place."""
-        return str(self._step)
+        """The last key of the path."""
+        return str(self._key_or_index)
 
     def at(self, *steps: str) -> ConfigCursor:
-        """Return the place below by keys; absent ones have the value None."""
-        place, sheet = self, self.sheet
+        """Return the cursor at these nested keys; its value is None if one is absent."""
+        cursor, state = self, self.sheet
         for step in steps:
-            value = place.value
-            place = ConfigCursor(
-                sheet, value.get(step) if isinstance(value, dict) else None, place, step
+            value = cursor.value
+            cursor = ConfigCursor(
+                state, value.get(step) if isinstance(value, dict) else None, cursor, step
             )
-        if sheet.dropped and place.value is not None and sheet.is_dropped(place.path):
-            place.value = None
-        return place
+        if state.dropped and cursor.value is not None and state.is_dropped(cursor.path):
+            cursor.value = None
+        return cursor
 
     def has_any(self, keys: frozenset[str]) -> bool:
         """Return whether one of the keys is there: most services have few of the many."""
@@ -188,7 +179,7 @@ class ConfigCursor:
     def read_as(self, value: object) -> ConfigCursor:
         """Mark this as read, and return a cursor at the same path with another value."""
         self.mark()
-        return ConfigCursor(self.sheet, value, self._above, self._step)
+        return ConfigCursor(self.sheet, value, self._parent, self._key_or_index)
 
     @property
     def is_given(self) -> bool:
@@ -196,12 +187,12 @@ class ConfigCursor:
         return self.value is not None
 
     def fault(self, message: str, hint: str = "") -> None:
-        """Record that this value cannot be applied."""
+        """Record that this value cannot be applied: the file loads, but `dray up` refuses it."""
         self.sheet.note(self.path)
         self.sheet.faults.append(self.sheet.finding(self.path, message, hint))
 
     def problem(self, message: str, hint: str = "") -> None:
-        """Record that this value is invalid."""
+        """Record that this value is invalid, which rejects the file."""
         self.sheet.note(self.path)
         self.sheet.problems.append(self.sheet.finding(self.path, message, hint))
 
@@ -318,12 +309,12 @@ class ConfigCursor:
         text = self.text()
         if not self.is_given:
             return None
-        return -1 if text == "-1" else self._quantity(parse_bytes, text)
+        return -1 if text == "-1" else self._parse_quantity(parse_bytes, text)
 
     def maybe_cpus(self) -> int | None:
         """Return a number of CPUs in thousandths."""
         text = self.text()
-        return self._quantity(parse_cpus, text) if self.is_given else None
+        return self._parse_quantity(parse_cpus, text) if self.is_given else None
 
     def duration(self, default: float = 0.0) -> float:
         """Return a duration in seconds."""
@@ -332,17 +323,16 @@ class ConfigCursor:
     def maybe_duration(self) -> float | None:
         """Return a duration in seconds, or None when it is absent."""
         text = self.text()
-        return self._quantity(parse_duration, text) if self.is_given else None
+        return self._parse_quantity(parse_duration, text) if self.is_given else None
 
-    def _quantity(self, parse: Callable[[str], _Number], text: str) -> _Number | None:
+    def _parse_quantity(self, parse: Callable[[str], _Number], text: str) -> _Number | None:
         try:
             return parse(text)
         except DrayError as error:
             self.fault(error.message, error.hint)
             return None
 
-    # ---- lists and maps of strings
-    # -------------------------------------------------------------------
+    # ---- lists and maps of strings -------------------------------------------------------------
 
     def texts(self) -> tuple[str, ...]:
         """Return a list of strings; a single string counts as a list of one."""

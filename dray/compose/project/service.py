@@ -29,9 +29,9 @@ from dray.names import check_service_name
 
 __all__ = ["find_awaited_jobs", "service_spec"]
 
-_READ_BY_LOADER: Final = ("extends", "profiles", "label_file", "env_file")
+_KEYS_HANDLED_BEFORE_CONVERSION: Final = ("extends", "profiles", "label_file", "env_file")
 _RESERVED_LABEL_PREFIX: Final = "dray."
-_CONDITIONS: Final = {
+_DEPENDENCY_CONDITIONS: Final = {
     "": DependencyCondition.STARTED,
     "service_started": DependencyCondition.STARTED,
     "service_healthy": DependencyCondition.HEALTHY,
@@ -40,7 +40,7 @@ _CONDITIONS: Final = {
 
 
 def find_awaited_jobs(
-    services: Sequence[tuple[str, ConfigCursor]], awaited_off: frozenset[str]
+    services: Sequence[tuple[str, ConfigCursor]], awaited_by_disabled: frozenset[str]
 ) -> dict[str, str]:
     """Map each service whose completion is a dependency to a service that depends on it.
 
@@ -48,9 +48,9 @@ def find_awaited_jobs(
 
     Args:
         services: The project's.
-        awaited_off: Services whose completion is a dependency of disabled services.
+        awaited_by_disabled: Services whose completion is a dependency of disabled services.
     """
-    awaited = {name: "a service that is off" for name, _ in services if name in awaited_off}
+    awaited = {name: "a service that is off" for name, _ in services if name in awaited_by_disabled}
     for name, service in services:
         for other, dependency in service.at("depends_on").entries():
             if dependency.at("condition").value == COMPLETED:
@@ -59,28 +59,28 @@ def find_awaited_jobs(
 
 
 def service_spec(
-    place: ConfigCursor, project: str, *, is_stack: bool, awaited_by: str = ""
+    cursor: ConfigCursor, project: str, *, is_stack: bool, awaited_by: str = ""
 ) -> ServiceSpec:
-    """Return one service as the cluster stores it; what is wrong is noted in the place's sheet.
+    """Return one service as the cluster stores it; errors are recorded through the cursor.
 
     Args:
-        place: Its entry.
+        cursor: Its entry.
         project: The project's name, as the file says it.
         is_stack: The project has a `deploy:` somewhere.
         awaited_by: The service that waits for it to complete, which makes it a job; "": none does.
     """
-    name = place.name
+    name = cursor.name
     try:
         check_service_name(name)
     except DrayError as error:
-        place.fault(error.message, error.hint)
-    for key in _READ_BY_LOADER:
-        place.at(key).mark()
-    extensions = xdray.service_extensions(place)
-    extensions = replace(extensions, autoscale=autoscale_by_labels(place, extensions))
-    labelled = None
-    if not extensions.schedule and (timing := timing_from_labels(place)).schedule:
-        labelled = timing.replicas
+        cursor.fault(error.message, error.hint)
+    for key in _KEYS_HANDLED_BEFORE_CONVERSION:
+        cursor.at(key).mark()
+    extensions = xdray.service_extensions(cursor)
+    extensions = replace(extensions, autoscale=autoscale_by_labels(cursor, extensions))
+    label_replicas = None
+    if not extensions.schedule and (timing := timing_from_labels(cursor)).schedule:
+        label_replicas = timing.replicas
         extensions = replace(
             extensions,
             schedule=timing.schedule,
@@ -88,14 +88,14 @@ def service_spec(
             overlap=timing.overlap,
         )
     service_mode = mode(
-        place,
+        cursor,
         is_scheduled=bool(extensions.schedule),
         awaited_by=awaited_by,
-        labelled=labelled,
+        labelled=label_replicas,
     )
     is_job = service_mode.kind in JOB_KINDS
     policy = restart(
-        place,
+        cursor,
         is_job=is_job,
         is_stack=is_stack,
         is_scheduled=bool(extensions.schedule),
@@ -103,23 +103,25 @@ def service_spec(
     )
     return ServiceSpec(
         name=name,
-        task=_convert_task(place, project, policy),
+        task=_convert_task(cursor, project, policy),
         mode=service_mode,
-        placement=placement(place),
-        update=update(place.at("deploy", "update_config")),
-        rollback=update(place.at("deploy", "rollback_config"), is_rollback=True),
-        endpoint_mode=endpoint_mode(place.at("deploy", "endpoint_mode")),
-        ports=(*ports(place), *ingress.host_ports(place)),
-        depends_on=tuple(_convert_dependency(*entry) for entry in place.at("depends_on").entries()),
-        labels=place.at("deploy", "labels").pairs(),
-        dray=replace(extensions, ingress=ingress.routes(place)),
+        placement=placement(cursor),
+        update=update(cursor.at("deploy", "update_config")),
+        rollback=update(cursor.at("deploy", "rollback_config"), is_rollback=True),
+        endpoint_mode=endpoint_mode(cursor.at("deploy", "endpoint_mode")),
+        ports=(*ports(cursor), *ingress.host_ports(cursor)),
+        depends_on=tuple(
+            _convert_dependency(*entry) for entry in cursor.at("depends_on").entries()
+        ),
+        labels=cursor.at("deploy", "labels").pairs(),
+        dray=replace(extensions, ingress=ingress.routes(cursor)),
     )
 
 
-def _convert_task(place: ConfigCursor, project: str, policy: RestartPolicy) -> TaskTemplate:
-    stack, target = network_mode(place)
+def _convert_task(cursor: ConfigCursor, project: str, policy: RestartPolicy) -> TaskTemplate:
+    net_mode, target = network_mode(cursor)
     for key in ("labels", "annotations"):
-        for label, value in place.at(key).entries():
+        for label, value in cursor.at(key).entries():
             if label.startswith(_RESERVED_LABEL_PREFIX):
                 value.fault(
                     f"names that start with {_RESERVED_LABEL_PREFIX} are reserved for dray",
@@ -127,32 +129,32 @@ def _convert_task(place: ConfigCursor, project: str, policy: RestartPolicy) -> T
                 )
     return TaskTemplate(
         container=replace(
-            container(place, project), engine_socket=xdray.wants_engine_socket(place)
+            container(cursor, project), engine_socket=xdray.wants_engine_socket(cursor)
         ),
-        reservations=xdray.reservations(place, reservations(place)),
+        reservations=xdray.reservations(cursor, reservations(cursor)),
         restart=policy,
-        networks=_with_mac_address(place.at("mac_address"), attachments(place)),
-        network_mode=stack,
+        networks=_with_mac_address(cursor.at("mac_address"), attachments(cursor)),
+        network_mode=net_mode,
         network_mode_target=target,
-        container_name=place.at("container_name").text(),
-        expose=place.at("expose").texts(),
-        links=links(place.at("links")),
+        container_name=cursor.at("container_name").text(),
+        expose=cursor.at("expose").texts(),
+        links=links(cursor.at("links")),
     )
 
 
 def _with_mac_address(
-    place: ConfigCursor, attached: tuple[NetworkAttachment, ...]
+    cursor: ConfigCursor, attached: tuple[NetworkAttachment, ...]
 ) -> tuple[NetworkAttachment, ...]:
     """Return the attachments with the service's own `mac_address` on the first network."""
-    address = place.text().replace("-", ":")
+    address = cursor.text().replace("-", ":")
     if not address:
         return attached
     if not attached:
-        place.fault("the service is not on any network", "remove it")
+        cursor.fault("the service is not on any network", "remove it")
         return attached
     first = min(attached, key=lambda attachment: (-attachment.priority, attachment.network))
     if first.mac_address and first.mac_address != address:
-        place.fault(f"its network {first.network} has {first.mac_address}", "keep one of them")
+        cursor.fault(f"its network {first.network} has {first.mac_address}", "keep one of them")
         return attached
     return tuple(
         replace(attachment, mac_address=address) if attachment is first else attachment
@@ -160,15 +162,15 @@ def _with_mac_address(
     )
 
 
-def _convert_dependency(name: str, place: ConfigCursor) -> Dependency:
-    text = place.at("condition").text()
-    condition = _CONDITIONS.get(text)
+def _convert_dependency(name: str, cursor: ConfigCursor) -> Dependency:
+    text = cursor.at("condition").text()
+    condition = _DEPENDENCY_CONDITIONS.get(text)
     if condition is None:
-        known = ", ".join(condition for condition in _CONDITIONS if condition)
-        place.at("condition").fault(f"{text!r} is not a condition", f"write {known}")
+        known = ", ".join(condition for condition in _DEPENDENCY_CONDITIONS if condition)
+        cursor.at("condition").fault(f"{text!r} is not a condition", f"write {known}")
     return Dependency(
         service=name,
         condition=condition or DependencyCondition.STARTED,
-        restart=place.at("restart").flag(),
-        required=place.at("required").flag(default=True),
+        restart=cursor.at("restart").flag(),
+        required=cursor.at("required").flag(default=True),
     )

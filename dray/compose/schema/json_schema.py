@@ -12,8 +12,7 @@ from typing import Final, TypeAlias
 from dray.compose.project.extensions.xdray import KEY
 from dray.compose.project.reader import Path
 from dray.compose.schema.keys import COMPOSE
-from dray.compose.schema.value_types import NAME_PATTERN
-from dray.compose.schema.value_types import ValueType as KeyKind
+from dray.compose.schema.value_types import NAME_PATTERN, ValueType
 from dray.compose.schema.xdray_keys import (
     LIST_LENGTH_MAX,
     PROJECT_KEYS,
@@ -30,16 +29,16 @@ Json: TypeAlias = "bool | int | float | str | list[Json] | dict[str, Json] | Non
 Schema: TypeAlias = "dict[str, Json]"
 
 DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
-_TYPES: Final = {
+_JSON_TYPE_NAMES: Final = {
     "text": "string",
     "number": "number",
     "integer": "integer",
     "boolean": "boolean",
     "null": "null",
 }
-_EXTENSIONS: Final[Schema] = {"^x-": True}
+_EXTENSION_PATTERN_PROPERTIES: Final[Schema] = {"^x-": True}
 # What a file says with a variable is known after interpolation only.
-_VARIABLE: Final[Schema] = {"type": "string", "pattern": "\\$"}
+_INTERPOLATED_STRING_SCHEMA: Final[Schema] = {"type": "string", "pattern": "\\$"}
 
 
 def compose_schema() -> Schema:
@@ -66,43 +65,43 @@ def remark(row: KeySupport) -> str:
 class _SchemaBuilder:
     """Builds schemas from key definitions, with each key's support status as description."""
 
-    def of(self, kind: KeyKind, path: Path) -> Schema:
+    def of(self, value_type: ValueType, path: Path) -> Schema:
         """Return the schema of what may stand at a path of a file."""
-        types = [_TYPES[scalar] for scalar in kind.scalars]
+        types = [_JSON_TYPE_NAMES[scalar] for scalar in value_type.scalars]
         schema: Schema = {}
-        if kind.items is not None:
+        if value_type.items is not None:
             types.append("array")
-            schema["items"] = self.of(kind.items, (*path, 0))
-            if kind.unique:
+            schema["items"] = self.of(value_type.items, (*path, 0))
+            if value_type.unique:
                 schema["uniqueItems"] = True
-        if kind.is_mapping:
+        if value_type.is_mapping:
             types.append("object")
-            schema |= self.mapping(kind, path)
+            schema |= self.mapping(value_type, path)
         if types:
             known: list[Json] = list(dict.fromkeys(types))
             schema["type"] = known[0] if len(known) == 1 else known
-        _add_limits(schema, kind)
+        _add_value_constraints(schema, value_type)
         return schema
 
-    def mapping(self, kind: KeyKind, path: Path) -> Schema:
+    def mapping(self, value_type: ValueType, path: Path) -> Schema:
         """Return the part of a schema that is about keys."""
         schema: Schema = {}
-        if kind.fields is not None:
-            fields = sorted(kind.fields.items())
+        if value_type.fields is not None:
+            fields = sorted(value_type.fields.items())
             properties: Schema = {
                 name: self.described(self.of(inner, (*path, name)), (*path, name))
                 for name, inner in fields
             }
             schema["properties"] = properties | self.extension(path)
-        if kind.extensions:
-            schema["patternProperties"] = dict(_EXTENSIONS)
-        if kind.required:
-            schema["required"] = list(kind.required)
-        if kind.values is None:
+        if value_type.extensions:
+            schema["patternProperties"] = dict(_EXTENSION_PATTERN_PROPERTIES)
+        if value_type.required:
+            schema["required"] = list(value_type.required)
+        if value_type.values is None:
             schema["additionalProperties"] = False
         else:
-            schema["additionalProperties"] = self.of(kind.values, (*path, "*"))
-            if kind.names:
+            schema["additionalProperties"] = self.of(value_type.values, (*path, "*"))
+            if value_type.names:
                 schema["propertyNames"] = {"pattern": f"^({NAME_PATTERN}|x-.*)$"}
         return schema
 
@@ -115,44 +114,52 @@ class _SchemaBuilder:
 
     def extension(self, path: Path) -> Schema:
         """Return `x-dray` where a file can have it: at the top and in services."""
-        words = {0: PROJECT_KEYS, 2: SERVICE_KEYS}.get(len(path))
-        if words is None or path[:1] not in ((), ("services",)):
+        key_specs = {0: PROJECT_KEYS, 2: SERVICE_KEYS}.get(len(path))
+        if key_specs is None or path[:1] not in ((), ("services",)):
             return {}
-        below = (*path, KEY)
-        return {KEY: self.described(self.words(words, below), below)}
+        x_dray_path = (*path, KEY)
+        return {KEY: self.described(self.words(key_specs, x_dray_path), x_dray_path)}
 
-    def words(self, words: tuple[KeySpec, ...], path: Path) -> Schema:
+    def words(self, key_specs: tuple[KeySpec, ...], path: Path) -> Schema:
         """Return the schema of a mapping of `x-dray`."""
         schema: Schema = {
             "type": "object",
             "properties": {
-                word.name: self.described(self.word(word, (*path, word.name)), (*path, word.name))
-                for word in words
+                key_spec.name: self.described(
+                    self.word(key_spec, (*path, key_spec.name)), (*path, key_spec.name)
+                )
+                for key_spec in key_specs
             },
             "additionalProperties": False,
         }
-        required: list[Json] = [word.name for word in words if word.required]
+        required: list[Json] = [key_spec.name for key_spec in key_specs if key_spec.required]
         return schema | ({"required": required} if required else {})
 
-    def word(self, word: KeySpec, path: Path) -> Schema:
+    def word(self, key_spec: KeySpec, path: Path) -> Schema:
         """Return the schema of one `x-dray` key's value."""
-        match word.kind:
+        match key_spec.kind:
             case Kind.FLAG:
-                return {"anyOf": [{"type": "boolean"}, dict(_VARIABLE)]}
+                return {"anyOf": [{"type": "boolean"}, dict(_INTERPOLATED_STRING_SCHEMA)]}
             case Kind.WHOLE | Kind.NUMBER:
-                name = "integer" if word.kind is Kind.WHOLE else "number"
-                number: Schema = {"type": name, "minimum": word.low, "maximum": word.high}
-                return {"anyOf": [number, dict(_VARIABLE)]}
+                name = "integer" if key_spec.kind is Kind.WHOLE else "number"
+                number: Schema = {"type": name, "minimum": key_spec.low, "maximum": key_spec.high}
+                return {"anyOf": [number, dict(_INTERPOLATED_STRING_SCHEMA)]}
             case Kind.TEXT:
                 return {"type": "string", "minLength": 1}
             case Kind.CHOICE:
-                return {"anyOf": [{"enum": list(word.choices)}, dict(_VARIABLE)]}
+                return {
+                    "anyOf": [{"enum": list(key_spec.choices)}, dict(_INTERPOLATED_STRING_SCHEMA)]
+                }
             case Kind.SIZE:
                 return {"type": ["string", "integer"], "minimum": 0}
             case Kind.TEXTS:
                 return {"type": "array", "items": {"type": "string"}, "maxItems": LIST_LENGTH_MAX}
             case Kind.WHOLES:
-                item: Schema = {"type": "integer", "minimum": word.low, "maximum": word.high}
+                item: Schema = {
+                    "type": "integer",
+                    "minimum": key_spec.low,
+                    "maximum": key_spec.high,
+                }
                 return {"type": "array", "items": item, "maxItems": LIST_LENGTH_MAX}
             case Kind.LABELS:
                 return {
@@ -160,23 +167,29 @@ class _SchemaBuilder:
                     "additionalProperties": {"type": ["string", "number", "boolean"]},
                 }
             case Kind.MAPPING:
-                return self.words(word.words, path)
+                return self.words(key_spec.words, path)
             case Kind.TEXT_OR_MAPPING:
-                return {"anyOf": [{"type": "string"}, self.words(word.words, path)]}
+                return {"anyOf": [{"type": "string"}, self.words(key_spec.words, path)]}
             case Kind.RULES:
-                one: Schema = {"anyOf": [{"type": "string"}, self.words(word.words, (*path, 0))]}
-                return {"type": "array", "items": one, "maxItems": LIST_LENGTH_MAX}
+                item_schema: Schema = {
+                    "anyOf": [{"type": "string"}, self.words(key_spec.words, (*path, 0))]
+                }
+                return {"type": "array", "items": item_schema, "maxItems": LIST_LENGTH_MAX}
 
 
-def _add_limits(schema: Schema, kind: KeyKind) -> None:
+def _add_value_constraints(schema: Schema, value_type: ValueType) -> None:
     """Add what strings and numbers are bounded by."""
-    if kind.choices:
+    if value_type.choices:
         schema["if"] = {"type": "string"}
-        schema["then"] = {"anyOf": [{"enum": list(kind.choices)}, dict(_VARIABLE)]}
-    elif kind.pattern:
+        schema["then"] = {
+            "anyOf": [{"enum": list(value_type.choices)}, dict(_INTERPOLATED_STRING_SCHEMA)]
+        }
+    elif value_type.pattern:
         schema["if"] = {"type": "string"}
-        schema["then"] = {"anyOf": [{"pattern": f"^({kind.pattern})$"}, dict(_VARIABLE)]}
-    if kind.minimum is not None:
-        schema["minimum"] = kind.minimum
-    if kind.maximum is not None:
-        schema["maximum"] = kind.maximum
+        schema["then"] = {
+            "anyOf": [{"pattern": f"^({value_type.pattern})$"}, dict(_INTERPOLATED_STRING_SCHEMA)]
+        }
+    if value_type.minimum is not None:
+        schema["minimum"] = value_type.minimum
+    if value_type.maximum is not None:
+        schema["maximum"] = value_type.maximum

@@ -27,96 +27,97 @@ from dray.compose.schema.value_types import (
 __all__ = ["COMPOSE", "WINDOWS_ONLY", "ValueType", "find_type", "key_paths", "walk_types"]
 
 WINDOWS_ONLY: Final = "it is for Windows containers"
-_ONE_INTERFACE: Final = "a container has one interface, on dray's network"
-_OWN_NETWORK: Final = "every network is dray's own"
-_SUBNETS: Final = "addresses are of the cluster's range, but for `ipv4_address`"
-_IPV4: Final = "networks have IPv4 only"
+_SINGLE_INTERFACE_REASON: Final = "a container has one interface, on dray's network"
+_MANAGED_NETWORK_REASON: Final = "every network is dray's own"
+_IPAM_IGNORED_REASON: Final = "addresses are of the cluster's range, but for `ipv4_address`"
+_IPV4_ONLY_REASON: Final = "networks have IPv4 only"
 
-_TEXT = scalar("text")
+_STRING = scalar("text")
 _NULL = ValueType(("null",))
-_FLAG = scalar("boolean", "text", form="flag")
-_MAYBE_FLAG = replace(_FLAG, keep=True)
-_CAST_FLAG = replace(_FLAG, cast="boolean")
-_PURE_FLAG = scalar("boolean", form="flag")
-_CAST_NUMBER = scalar("number", "text", form="integer", cast="integer")
+_BOOL = scalar("boolean", "text", form="flag")
+_OPTIONAL_BOOL = replace(_BOOL, keep=True)
+_INTERPOLATED_BOOL = replace(_BOOL, cast="boolean")
+_STRICT_BOOL = scalar("boolean", form="flag")
+_INTERPOLATED_INTEGER = scalar("number", "text", form="integer", cast="integer")
 _INTEGER = scalar("integer", "text", form="integer")
-_MAYBE_INTEGER = replace(_INTEGER, keep=True)
-_MAYBE_COUNT = scalar("integer", "text", form="count", keep=True)
+_OPTIONAL_INTEGER = replace(_INTEGER, keep=True)
+_OPTIONAL_COUNT = scalar("integer", "text", form="count", keep=True)
 _COUNT = scalar("integer", "text", form="count")
 _CPUS = scalar("number", "text", form="float")
-_BYTES = scalar("number", "text", form="bytes")
+_BYTE_SIZE = scalar("number", "text", form="bytes")
 _DURATION = scalar("text", form="duration")
-_MAYBE_DURATION = replace(_DURATION, keep=True)
-_TEXTS = list_of(_TEXT)
-_UNIQUE_TEXTS = list_of(_TEXT, unique=True)
-_NAMES = replace(_UNIQUE_TEXTS, item_key="key")
-_TEXT_OR_TEXTS = either(_TEXT, _UNIQUE_TEXTS, form="texts")
-_ANYTHING = scalar("text", "number", "boolean", "null", form="")
-_PAIRS_BASE = either(map_of(_ANYTHING), _UNIQUE_TEXTS)
-_LABELS = replace(_PAIRS_BASE, form="labels")
-_VARIABLES = replace(_PAIRS_BASE, form="variables")
-_PAIRS = replace(_PAIRS_BASE, form="pairs")
-_OPTIONS = map_of(scalar("text", "number", form=""), form="options")
-_COMMAND = either(_NULL, _TEXT, _TEXTS, form="command")
-_HOSTS = replace(
-    either(map_of(either(_TEXT, _TEXTS)), _UNIQUE_TEXTS, form="hosts"), merge="concatenate unique"
+_OPTIONAL_DURATION = replace(_DURATION, keep=True)
+_STRING_LIST = list_of(_STRING)
+_UNIQUE_STRING_LIST = list_of(_STRING, unique=True)
+_NAME_LIST = replace(_UNIQUE_STRING_LIST, item_key="key")
+_STRING_OR_LIST = either(_STRING, _UNIQUE_STRING_LIST, form="texts")
+_ANY_SCALAR = scalar("text", "number", "boolean", "null", form="")
+_MAPPING_OR_LIST = either(map_of(_ANY_SCALAR), _UNIQUE_STRING_LIST)
+_LABELS = replace(_MAPPING_OR_LIST, form="labels")
+_ENV_VARIABLES = replace(_MAPPING_OR_LIST, form="variables")
+_KEY_VALUE_PAIRS = replace(_MAPPING_OR_LIST, form="pairs")
+_DRIVER_OPTIONS = map_of(scalar("text", "number", form=""), form="options")
+_COMMAND = either(_NULL, _STRING, _STRING_LIST, form="command")
+_EXTRA_HOSTS = replace(
+    either(map_of(either(_STRING, _STRING_LIST)), _UNIQUE_STRING_LIST, form="hosts"),
+    merge="concatenate unique",
 )
 _EXTERNAL = replace(
-    either(scalar("boolean", "text"), record({"name": noted(_TEXT, "older form")}), form="flag"),
+    either(scalar("boolean", "text"), record({"name": noted(_STRING, "older form")}), form="flag"),
     cast="boolean",
 )
-_ORDER = scalar("text", choices=("start-first", "stop-first"))
+_UPDATE_ORDER = scalar("text", choices=("start-first", "stop-first"))
 
 
-def _merged_by_key(kind: ValueType) -> ValueType:
+def _merged_by_key(value_type: ValueType) -> ValueType:
     """Mark `KEY=value` items that a later file adds to, or replaces by key."""
-    return replace(kind, merge="concatenate", item_key="key")
+    return replace(value_type, merge="concatenate", item_key="key")
 
 
-def _refused_models(kind: ValueType) -> ValueType:
-    return refused(kind, "dray does not run models", "run the model as a service")
+def _unsupported_models_type(value_type: ValueType) -> ValueType:
+    return refused(value_type, "dray does not run models", "run the model as a service")
 
 
-def _ulimit(bound: ValueType) -> ValueType:
+def _ulimit_type(bound: ValueType) -> ValueType:
     bounds = record({"hard": bound, "soft": bound}, "soft", "hard")
     return replace(either(scalar("integer", "text"), bounds, form="ulimit"), keep=True)
 
 
-def _file_mounts(owner_fields: Mapping[str, ValueType]) -> ValueType:
-    return list_of(either(_TEXT, record({"source": _TEXT, "target": _TEXT, **owner_fields})))
+def _file_mounts_type(owner_fields: Mapping[str, ValueType]) -> ValueType:
+    return list_of(either(_STRING, record({"source": _STRING, "target": _STRING, **owner_fields})))
 
 
-_OWNER_FIELDS = {
-    "uid": _TEXT,
-    "gid": _TEXT,
+_FILE_OWNER_FIELDS = {
+    "uid": _STRING,
+    "gid": _STRING,
     "mode": scalar("number", "text", form="mode", keep=True),
 }
-_FILE_MOUNTS = _file_mounts(_OWNER_FIELDS)
-_BUILD_SECRET_OWNER = {
-    name: ignored(kind, "the Dockerfile's own mount says who may read it")
-    for name, kind in _OWNER_FIELDS.items()
+_FILE_MOUNTS = _file_mounts_type(_FILE_OWNER_FIELDS)
+_BUILD_SECRET_OWNER_FIELDS = {
+    name: ignored(value_type, "the Dockerfile's own mount says who may read it")
+    for name, value_type in _FILE_OWNER_FIELDS.items()
 }
-_DEVICE_FIELDS = {
-    "capabilities": _UNIQUE_TEXTS,
+_DEVICE_REQUEST_FIELDS = {
+    "capabilities": _UNIQUE_STRING_LIST,
     "count": scalar("text", "integer", form="device count"),
-    "device_ids": noted(_UNIQUE_TEXTS, "as many GPUs as it names; dray chooses which"),
-    "driver": _TEXT,
-    "options": _PAIRS,
+    "device_ids": noted(_UNIQUE_STRING_LIST, "as many GPUs as it names; dray chooses which"),
+    "driver": _STRING,
+    "options": _KEY_VALUE_PAIRS,
 }
 _HOOK_FIELDS = {
     "command": replace(_COMMAND, keep=True),
-    "user": _TEXT,
-    "privileged": _FLAG,
-    "working_dir": _TEXT,
-    "environment": _VARIABLES,
+    "user": _STRING,
+    "privileged": _BOOL,
+    "working_dir": _STRING,
+    "environment": _ENV_VARIABLES,
 }
-_HOOK = record(_HOOK_FIELDS, "command", always=("command",))
+_LIFECYCLE_HOOK = record(_HOOK_FIELDS, "command", always=("command",))
 _PRE_START_HOOK = record(
     {
         **_HOOK_FIELDS,
-        "image": _TEXT,
+        "image": _STRING,
         "per_replica": refused(
-            _FLAG,
+            _BOOL,
             "it runs once for the service, as in Docker Compose",
             "remove it",
             neutral=(False,),
@@ -126,46 +127,46 @@ _PRE_START_HOOK = record(
 )
 
 _BUILD = either(
-    _TEXT,
+    _STRING,
     record(
         {
-            "context": _TEXT,
-            "dockerfile": _TEXT,
-            "dockerfile_inline": _TEXT,
-            "entitlements": _TEXTS,
-            "args": _merged_by_key(_VARIABLES),
-            "ssh": replace(_PAIRS_BASE, form="ssh"),
+            "context": _STRING,
+            "dockerfile": _STRING,
+            "dockerfile_inline": _STRING,
+            "entitlements": _STRING_LIST,
+            "args": _merged_by_key(_ENV_VARIABLES),
+            "ssh": replace(_MAPPING_OR_LIST, form="ssh"),
             "labels": _merged_by_key(_LABELS),
-            "cache_from": _TEXTS,
-            "cache_to": _TEXTS,
-            "no_cache": _FLAG,
-            "no_cache_filter": _TEXT_OR_TEXTS,
-            "additional_contexts": _merged_by_key(_PAIRS),
-            "network": _TEXT,
+            "cache_from": _STRING_LIST,
+            "cache_to": _STRING_LIST,
+            "no_cache": _BOOL,
+            "no_cache_filter": _STRING_OR_LIST,
+            "additional_contexts": _merged_by_key(_KEY_VALUE_PAIRS),
+            "network": _STRING,
             "provenance": scalar("text", "boolean"),
             "sbom": scalar("text", "boolean"),
-            "pull": _FLAG,
-            "target": _TEXT,
+            "pull": _BOOL,
+            "target": _STRING,
             "shm_size": scalar("integer", "text", form="bytes"),
-            "extra_hosts": _HOSTS,
-            "isolation": _TEXT,
-            "privileged": _FLAG,
-            "secrets": _file_mounts(_BUILD_SECRET_OWNER),
-            "tags": replace(_TEXTS, item_key="key"),
-            "ulimits": map_of(_ulimit(_INTEGER)),
-            "platforms": _TEXTS,
+            "extra_hosts": _EXTRA_HOSTS,
+            "isolation": _STRING,
+            "privileged": _BOOL,
+            "secrets": _file_mounts_type(_BUILD_SECRET_OWNER_FIELDS),
+            "tags": replace(_STRING_LIST, item_key="key"),
+            "ulimits": map_of(_ulimit_type(_INTEGER)),
+            "platforms": _STRING_LIST,
         }
     ),
 )
 
 _BLKIO_LIMITS = list_of(
     record(
-        {"path": _TEXT, "rate": scalar("integer", "text", form="bytes", keep=True)},
+        {"path": _STRING, "rate": scalar("integer", "text", form="bytes", keep=True)},
         extensions=False,
         form="capitals",
     )
 )
-_BLKIO = record(
+_BLKIO_CONFIG = record(
     {
         "device_read_bps": _BLKIO_LIMITS,
         "device_read_iops": _BLKIO_LIMITS,
@@ -173,29 +174,29 @@ _BLKIO = record(
         "device_write_iops": _BLKIO_LIMITS,
         "weight": _COUNT,
         "weight_device": list_of(
-            record({"path": _TEXT, "weight": _COUNT}, extensions=False, form="capitals")
+            record({"path": _STRING, "weight": _COUNT}, extensions=False, form="capitals")
         ),
     },
     extensions=False,
 )
 
-_UPDATE = record(
+_UPDATE_CONFIG = record(
     {
-        "parallelism": replace(_MAYBE_COUNT, cast="integer"),
+        "parallelism": replace(_OPTIONAL_COUNT, cast="integer"),
         "delay": _DURATION,
-        "failure_action": _TEXT,
+        "failure_action": _STRING,
         "monitor": _DURATION,
         "max_failure_ratio": scalar("number", "text", form="float", cast="float"),
-        "order": noted(_ORDER, "`start-first` with a port in `mode: host` is `stop-first`"),
+        "order": noted(_UPDATE_ORDER, "`start-first` with a port in `mode: host` is `stop-first`"),
     }
 )
-_DEVICES = list_of(record(_DEVICE_FIELDS, "capabilities"))
-_GENERIC = list_of(
+_DEVICE_REQUESTS = list_of(record(_DEVICE_REQUEST_FIELDS, "capabilities"))
+_GENERIC_RESOURCES = list_of(
     record(
         {
             "discrete_resource_spec": record(
                 {
-                    "kind": replace(_TEXT, keep=True),
+                    "kind": replace(_STRING, keep=True),
                     "value": scalar("number", "text", form="integer", keep=True),
                 }
             )
@@ -206,41 +207,42 @@ _DEPLOY = either(
     _NULL,
     record(
         {
-            "mode": _TEXT,
-            "endpoint_mode": _TEXT,
-            "replicas": replace(_MAYBE_INTEGER, cast="integer"),
+            "mode": _STRING,
+            "endpoint_mode": _STRING,
+            "replicas": replace(_OPTIONAL_INTEGER, cast="integer"),
             "labels": _merged_by_key(_LABELS),
-            "rollback_config": _UPDATE,
-            "update_config": _UPDATE,
+            "rollback_config": _UPDATE_CONFIG,
+            "update_config": _UPDATE_CONFIG,
             "resources": record(
                 {
                     "limits": record(
-                        {"cpus": _CPUS, "memory": replace(_TEXT, form="bytes"), "pids": _INTEGER}
+                        {"cpus": _CPUS, "memory": replace(_STRING, form="bytes"), "pids": _INTEGER}
                     ),
                     "reservations": record(
                         {
                             "cpus": _CPUS,
-                            "memory": replace(_TEXT, form="bytes"),
-                            "generic_resources": _GENERIC,
-                            "devices": _DEVICES,
+                            "memory": replace(_STRING, form="bytes"),
+                            "generic_resources": _GENERIC_RESOURCES,
+                            "devices": _DEVICE_REQUESTS,
                         }
                     ),
                 }
             ),
             "restart_policy": record(
                 {
-                    "condition": _TEXT,
-                    "delay": _MAYBE_DURATION,
-                    "max_attempts": replace(_MAYBE_COUNT, cast="integer"),
-                    "window": _MAYBE_DURATION,
+                    "condition": _STRING,
+                    "delay": _OPTIONAL_DURATION,
+                    "max_attempts": replace(_OPTIONAL_COUNT, cast="integer"),
+                    "window": _OPTIONAL_DURATION,
                 }
             ),
             "placement": record(
                 {
                     "constraints": noted(
-                        _TEXTS, "as in Docker Swarm: `node.role`, `node.labels.NAME`, `node.ip` …"
+                        _STRING_LIST,
+                        "as in Docker Swarm: `node.role`, `node.labels.NAME`, `node.ip` …",
                     ),
-                    "preferences": list_of(record({"spread": _TEXT})),
+                    "preferences": list_of(record({"spread": _STRING})),
                     "max_replicas_per_node": replace(_COUNT, cast="integer"),
                 }
             ),
@@ -256,17 +258,17 @@ _DEVELOP = either(
             "watch": list_of(
                 record(
                     {
-                        "ignore": _TEXT_OR_TEXTS,
-                        "include": _TEXT_OR_TEXTS,
-                        "path": replace(_TEXT, keep=True),
+                        "ignore": _STRING_OR_LIST,
+                        "include": _STRING_OR_LIST,
+                        "path": replace(_STRING, keep=True),
                         "action": scalar(
                             "text",
                             choices=("rebuild", "sync", "restart", "sync+restart", "sync+exec"),
                             keep=True,
                         ),
-                        "target": _TEXT,
-                        "exec": _HOOK,
-                        "initial_sync": _PURE_FLAG,
+                        "target": _STRING,
+                        "exec": _LIFECYCLE_HOOK,
+                        "initial_sync": _STRICT_BOOL,
                     },
                     "path",
                     "action",
@@ -279,23 +281,23 @@ _DEVELOP = either(
 
 _HEALTHCHECK = record(
     {
-        "disable": _CAST_FLAG,
-        "interval": _MAYBE_DURATION,
+        "disable": _INTERPOLATED_BOOL,
+        "interval": _OPTIONAL_DURATION,
         "retries": scalar("number", "text", form="count", keep=True, cast="integer"),
-        "test": replace(either(_TEXT, _TEXTS, form="test"), merge="replace"),
-        "timeout": _MAYBE_DURATION,
-        "start_period": _MAYBE_DURATION,
-        "start_interval": _MAYBE_DURATION,
+        "test": replace(either(_STRING, _STRING_LIST, form="test"), merge="replace"),
+        "timeout": _OPTIONAL_DURATION,
+        "start_period": _OPTIONAL_DURATION,
+        "start_interval": _OPTIONAL_DURATION,
     }
 )
 
 _DEPENDS_ON = either(
-    _UNIQUE_TEXTS,
+    _UNIQUE_STRING_LIST,
     map_of(
         record(
             {
-                "restart": _CAST_FLAG,
-                "required": replace(_PURE_FLAG, keep=True, cast="boolean"),
+                "restart": _INTERPOLATED_BOOL,
+                "required": replace(_STRICT_BOOL, keep=True, cast="boolean"),
                 "condition": scalar(
                     "text",
                     choices=(
@@ -312,22 +314,24 @@ _DEPENDS_ON = either(
 )
 
 _SERVICE_NETWORKS = either(
-    _UNIQUE_TEXTS,
+    _UNIQUE_STRING_LIST,
     map_of(
         either(
             record(
                 {
-                    "aliases": _NAMES,
-                    "interface_name": ignored(_TEXT, _ONE_INTERFACE),
+                    "aliases": _NAME_LIST,
+                    "interface_name": ignored(_STRING, _SINGLE_INTERFACE_REASON),
                     "ipv4_address": noted(
-                        _TEXT, "reaches the container, whose own interface has another address"
+                        _STRING, "reaches the container, whose own interface has another address"
                     ),
-                    "ipv6_address": ignored(_TEXT, _IPV4),
-                    "link_local_ips": ignored(_NAMES, _ONE_INTERFACE),
-                    "mac_address": _TEXT,
-                    "driver_opts": ignored(_OPTIONS, _OWN_NETWORK),
-                    "priority": ignored(scalar("number", form="integer"), _ONE_INTERFACE),
-                    "gw_priority": ignored(scalar("number", form="integer"), _ONE_INTERFACE),
+                    "ipv6_address": ignored(_STRING, _IPV4_ONLY_REASON),
+                    "link_local_ips": ignored(_NAME_LIST, _SINGLE_INTERFACE_REASON),
+                    "mac_address": _STRING,
+                    "driver_opts": ignored(_DRIVER_OPTIONS, _MANAGED_NETWORK_REASON),
+                    "priority": ignored(scalar("number", form="integer"), _SINGLE_INTERFACE_REASON),
+                    "gw_priority": ignored(
+                        scalar("number", form="integer"), _SINGLE_INTERFACE_REASON
+                    ),
                 }
             ),
             _NULL,
@@ -337,8 +341,8 @@ _SERVICE_NETWORKS = either(
 )
 
 _MODELS_OF_SERVICE = either(
-    _UNIQUE_TEXTS,
-    map_of(either(record({"endpoint_var": _TEXT, "model_var": _TEXT}), _NULL)),
+    _UNIQUE_STRING_LIST,
+    map_of(either(record({"endpoint_var": _STRING, "model_var": _STRING}), _NULL)),
 )
 
 _PORTS = ValueType(
@@ -346,13 +350,13 @@ _PORTS = ValueType(
         scalar("number", "text"),
         record(
             {
-                "name": _TEXT,
-                "mode": _TEXT,
-                "host_ip": _TEXT,
+                "name": _STRING,
+                "mode": _STRING,
+                "host_ip": _STRING,
                 "target": scalar("integer", "text", form="count", cast="integer"),
                 "published": scalar("text", "integer"),
-                "protocol": _TEXT,
-                "app_protocol": noted(_TEXT, "shown only"),
+                "protocol": _STRING,
+                "app_protocol": noted(_STRING, "shown only"),
             }
         ),
     ),
@@ -362,19 +366,19 @@ _PORTS = ValueType(
 
 _VOLUMES_OF_SERVICE = list_of(
     either(
-        _TEXT,
+        _STRING,
         record(
             {
                 "type": scalar(
                     "text", choices=("bind", "volume", "tmpfs", "cluster", "npipe", "image")
                 ),
-                "source": _TEXT,
-                "target": _TEXT,
-                "read_only": _CAST_FLAG,
-                "consistency": ignored(_TEXT, "Docker on Linux has one consistency"),
+                "source": _STRING,
+                "target": _STRING,
+                "read_only": _INTERPOLATED_BOOL,
+                "consistency": ignored(_STRING, "Docker on Linux has one consistency"),
                 "bind": record(
                     {
-                        "propagation": _TEXT,
+                        "propagation": _STRING,
                         "create_host_path": scalar("boolean", "text", form="opt out", keep=True),
                         "recursive": scalar(
                             "text", choices=("enabled", "disabled", "writable", "readonly")
@@ -382,14 +386,16 @@ _VOLUMES_OF_SERVICE = list_of(
                         "selinux": scalar("text", choices=("z", "Z")),
                     }
                 ),
-                "volume": record({"labels": _PAIRS, "nocopy": _CAST_FLAG, "subpath": _TEXT}),
+                "volume": record(
+                    {"labels": _KEY_VALUE_PAIRS, "nocopy": _INTERPOLATED_BOOL, "subpath": _STRING}
+                ),
                 "tmpfs": record(
                     {
                         "size": scalar("integer", "text", form="bytes", minimum=0),
                         "mode": scalar("number", "text", form="count"),
                     }
                 ),
-                "image": record({"subpath": _TEXT}),
+                "image": record({"subpath": _STRING}),
             },
             "type",
         ),
@@ -398,14 +404,14 @@ _VOLUMES_OF_SERVICE = list_of(
 )
 
 _ENV_FILE = either(
-    _TEXT,
+    _STRING,
     list_of(
         either(
-            _TEXT,
+            _STRING,
             record(
                 {
-                    "path": replace(_TEXT, keep=True),
-                    "format": _TEXT,
+                    "path": replace(_STRING, keep=True),
+                    "format": _STRING,
                     "required": scalar("boolean", "text", form="opt out", keep=True),
                 },
                 "path",
@@ -418,7 +424,7 @@ _ENV_FILE = either(
 _PROVIDER_OPTION = scalar("text", "number", "boolean", form="")
 _PROVIDER = record(
     {
-        "type": _TEXT,
+        "type": _STRING,
         "options": map_of(either(_PROVIDER_OPTION, list_of(_PROVIDER_OPTION)), form="lists"),
     },
     "type",
@@ -426,14 +432,14 @@ _PROVIDER = record(
 
 _SERVICE = record(
     {
-        "annotations": _merged_by_key(_PAIRS),
-        "attach": ignored(_MAYBE_FLAG, "`dray up` follows no logs; `dray logs` does"),
-        "blkio_config": _BLKIO,
+        "annotations": _merged_by_key(_KEY_VALUE_PAIRS),
+        "attach": ignored(_OPTIONAL_BOOL, "`dray up` follows no logs; `dray logs` does"),
+        "blkio_config": _BLKIO_CONFIG,
         "build": replace(_BUILD, merge="build"),
-        "cap_add": _NAMES,
-        "cap_drop": _NAMES,
+        "cap_add": _NAME_LIST,
+        "cap_drop": _NAME_LIST,
         "cgroup": scalar("text", choices=("host", "private")),
-        "cgroup_parent": _TEXT,
+        "cgroup_parent": _STRING,
         "command": replace(_COMMAND, keep=True, merge="replace"),
         "configs": replace(_FILE_MOUNTS, item_key="config"),
         "container_name": noted(
@@ -448,96 +454,101 @@ _SERVICE = record(
             scalar("text", "integer", form="float", minimum=0, maximum=100, cast="float"),
             f"{WINDOWS_ONLY}; cpus: is for all",
         ),
-        "cpu_period": _CAST_NUMBER,
-        "cpu_quota": _CAST_NUMBER,
-        "cpu_rt_period": _CAST_NUMBER,
-        "cpu_rt_runtime": _CAST_NUMBER,
-        "cpu_shares": _CAST_NUMBER,
+        "cpu_period": _INTERPOLATED_INTEGER,
+        "cpu_quota": _INTERPOLATED_INTEGER,
+        "cpu_rt_period": _INTERPOLATED_INTEGER,
+        "cpu_rt_runtime": _INTERPOLATED_INTEGER,
+        "cpu_shares": _INTERPOLATED_INTEGER,
         "cpus": replace(_CPUS, cast="float"),
-        "cpuset": _TEXT,
+        "cpuset": _STRING,
         "credential_spec": refused(
-            record({"config": _TEXT, "file": _TEXT, "registry": _TEXT}), WINDOWS_ONLY, "remove it"
+            record({"config": _STRING, "file": _STRING, "registry": _STRING}),
+            WINDOWS_ONLY,
+            "remove it",
         ),
         "depends_on": replace(_DEPENDS_ON, merge="dependencies"),
         "deploy": _DEPLOY,
         "develop": ignored(_DEVELOP, "only `dray watch` and `dray up --watch` read it"),
-        "device_cgroup_rules": _UNIQUE_TEXTS,
+        "device_cgroup_rules": _UNIQUE_STRING_LIST,
         "devices": replace(
             list_of(
                 either(
-                    _TEXT,
-                    record({"source": _TEXT, "target": _TEXT, "permissions": _TEXT}, "source"),
+                    _STRING,
+                    record(
+                        {"source": _STRING, "target": _STRING, "permissions": _STRING}, "source"
+                    ),
                 )
             ),
             item_key="device",
         ),
-        "dns": _merged_by_key(_TEXT_OR_TEXTS),
-        "dns_opt": _merged_by_key(_UNIQUE_TEXTS),
-        "dns_search": _merged_by_key(_TEXT_OR_TEXTS),
-        "domainname": _TEXT,
+        "dns": _merged_by_key(_STRING_OR_LIST),
+        "dns_opt": _merged_by_key(_UNIQUE_STRING_LIST),
+        "dns_search": _merged_by_key(_STRING_OR_LIST),
+        "domainname": _STRING,
         "entrypoint": replace(_COMMAND, keep=True, merge="replace"),
         "env_file": noted(
             replace(_ENV_FILE, merge="concatenate", item_key="path"), "`environment` wins"
         ),
-        "environment": _merged_by_key(_VARIABLES),
+        "environment": _merged_by_key(_ENV_VARIABLES),
         "expose": noted(
             replace(list_of(scalar("text", "number"), unique=True), item_key="text"),
             "in a network, every port is reachable",
         ),
         "extends": either(
-            _TEXT, record({"service": _TEXT, "file": _TEXT}, "service", extensions=False)
+            _STRING, record({"service": _STRING, "file": _STRING}, "service", extensions=False)
         ),
         "external_links": refused(
-            _UNIQUE_TEXTS,
+            _UNIQUE_STRING_LIST,
             "a container that dray does not run has no name in the cluster",
             "share an external network with its service",
         ),
-        "extra_hosts": _HOSTS,
+        "extra_hosts": _EXTRA_HOSTS,
         "gpus": either(
-            scalar("text", choices=("all",)), list_of(record({**_DEVICE_FIELDS}, form="open"))
+            scalar("text", choices=("all",)),
+            list_of(record({**_DEVICE_REQUEST_FIELDS}, form="open")),
         ),
         "group_add": list_of(scalar("text", "number"), unique=True),
         "healthcheck": _HEALTHCHECK,
-        "hostname": _TEXT,
-        "image": noted(_TEXT, "by default what `dray up` builds"),
-        "init": replace(_MAYBE_FLAG, cast="boolean"),
-        "ipc": _TEXT,
-        "isolation": refused(_TEXT, WINDOWS_ONLY, "remove it", neutral=("default",)),
-        "label_file": replace(either(_TEXT, _TEXTS, form="texts"), merge="concatenate"),
+        "hostname": _STRING,
+        "image": noted(_STRING, "by default what `dray up` builds"),
+        "init": replace(_OPTIONAL_BOOL, cast="boolean"),
+        "ipc": _STRING,
+        "isolation": refused(_STRING, WINDOWS_ONLY, "remove it", neutral=("default",)),
+        "label_file": replace(either(_STRING, _STRING_LIST, form="texts"), merge="concatenate"),
         "labels": _merged_by_key(_LABELS),
-        "links": _NAMES,
+        "links": _NAME_LIST,
         "logging": replace(
             record(
                 {
-                    "driver": _TEXT,
+                    "driver": _STRING,
                     "options": map_of(scalar("text", "number", "null", form=""), form="options"),
                 }
             ),
             merge="logging",
         ),
-        "mac_address": _TEXT,
-        "mem_limit": _BYTES,
+        "mac_address": _STRING,
+        "mem_limit": _BYTE_SIZE,
         "mem_reservation": scalar("text", "integer", form="bytes"),
         "mem_swappiness": scalar("integer", "text", form="bytes"),
-        "memswap_limit": _BYTES,
-        "models": _refused_models(replace(_MODELS_OF_SERVICE, merge="by name")),
-        "network_mode": _TEXT,
+        "memswap_limit": _BYTE_SIZE,
+        "models": _unsupported_models_type(replace(_MODELS_OF_SERVICE, merge="by name")),
+        "network_mode": _STRING,
         "networks": replace(_SERVICE_NETWORKS, merge="by name"),
-        "oom_kill_disable": _CAST_FLAG,
+        "oom_kill_disable": _INTERPOLATED_BOOL,
         "oom_score_adj": scalar(
             "text", "integer", form="integer", minimum=-1000, maximum=1000, cast="integer"
         ),
         "pid": scalar("text", "null"),
-        "pids_limit": _CAST_NUMBER,
-        "platform": _TEXT,
+        "pids_limit": _INTERPOLATED_INTEGER,
+        "platform": _STRING,
         "ports": _PORTS,
-        "post_start": list_of(_HOOK),
+        "post_start": list_of(_LIFECYCLE_HOOK),
         "pre_start": noted(
             list_of(_PRE_START_HOOK), "each command is a job that the service waits for"
         ),
-        "pre_stop": list_of(_HOOK),
-        "privileged": _CAST_FLAG,
-        "profiles": _NAMES,
+        "pre_stop": list_of(_LIFECYCLE_HOOK),
+        "privileged": _INTERPOLATED_BOOL,
+        "profiles": _NAME_LIST,
         "provider": refused(
             _PROVIDER,
             "dray calls no provider plugins",
@@ -550,34 +561,37 @@ _SERVICE = record(
             "|every_([0-9]+[wdhms])+",
         ),
         "pull_refresh_after": scalar("text", form="unprinted"),
-        "read_only": _CAST_FLAG,
-        "restart": _TEXT,
-        "runtime": _TEXT,
-        "scale": noted(replace(_MAYBE_INTEGER, cast="integer"), "older form of deploy.replicas"),
+        "read_only": _INTERPOLATED_BOOL,
+        "restart": _STRING,
+        "runtime": _STRING,
+        "scale": noted(replace(_OPTIONAL_INTEGER, cast="integer"), "older form of deploy.replicas"),
         "secrets": replace(_FILE_MOUNTS, item_key="secret"),
-        "security_opt": _UNIQUE_TEXTS,
-        "shm_size": _BYTES,
-        "stdin_open": _CAST_FLAG,
-        "stop_grace_period": _MAYBE_DURATION,
-        "stop_signal": _TEXT,
-        "storage_opt": map_of(_ANYTHING, form="options"),
-        "sysctls": _merged_by_key(_PAIRS),
-        "tmpfs": _merged_by_key(_TEXT_OR_TEXTS),
-        "tty": _CAST_FLAG,
+        "security_opt": _UNIQUE_STRING_LIST,
+        "shm_size": _BYTE_SIZE,
+        "stdin_open": _INTERPOLATED_BOOL,
+        "stop_grace_period": _OPTIONAL_DURATION,
+        "stop_signal": _STRING,
+        "storage_opt": map_of(_ANY_SCALAR, form="options"),
+        "sysctls": _merged_by_key(_KEY_VALUE_PAIRS),
+        "tmpfs": _merged_by_key(_STRING_OR_LIST),
+        "tty": _INTERPOLATED_BOOL,
         "ulimits": map_of(
-            replace(_ulimit(replace(_INTEGER, cast="integer")), cast="integer", merge="replace")
+            replace(
+                _ulimit_type(replace(_INTEGER, cast="integer")), cast="integer", merge="replace"
+            )
         ),
         "use_api_socket": noted(
-            _PURE_FLAG, "mounts `/var/run/docker.sock`, without your logins to registries"
+            _STRICT_BOOL, "mounts `/var/run/docker.sock`, without your logins to registries"
         ),
-        "user": _TEXT,
-        "userns_mode": _TEXT,
-        "uts": _TEXT,
+        "user": _STRING,
+        "userns_mode": _STRING,
+        "uts": _STRING,
         "volumes": replace(_VOLUMES_OF_SERVICE, item_key="volume"),
         "volumes_from": noted(
-            _UNIQUE_TEXTS, "what the other service mounts from the node and from named volumes"
+            _UNIQUE_STRING_LIST,
+            "what the other service mounts from the node and from named volumes",
         ),
-        "working_dir": _TEXT,
+        "working_dir": _STRING,
     },
     always=("command", "entrypoint"),
 )
@@ -586,22 +600,24 @@ _NETWORK = either(
     _NULL,
     record(
         {
-            "name": _TEXT,
-            "driver": ignored(_TEXT, _OWN_NETWORK, neutral=("", "default", "bridge", "overlay")),
-            "driver_opts": ignored(_OPTIONS, _OWN_NETWORK),
+            "name": _STRING,
+            "driver": ignored(
+                _STRING, _MANAGED_NETWORK_REASON, neutral=("", "default", "bridge", "overlay")
+            ),
+            "driver_opts": ignored(_DRIVER_OPTIONS, _MANAGED_NETWORK_REASON),
             "ipam": ignored(
                 record(
                     {
-                        "driver": ignored(_TEXT, _OWN_NETWORK),
+                        "driver": ignored(_STRING, _MANAGED_NETWORK_REASON),
                         "config": replace(
                             list_of(
                                 record(
                                     {
-                                        "subnet": _TEXT,
-                                        "ip_range": ignored(_TEXT, _OWN_NETWORK),
-                                        "gateway": _TEXT,
+                                        "subnet": _STRING,
+                                        "ip_range": ignored(_STRING, _MANAGED_NETWORK_REASON),
+                                        "gateway": _STRING,
                                         "aux_addresses": ignored(
-                                            map_of(_TEXT, form="options"), _OWN_NETWORK
+                                            map_of(_STRING, form="options"), _MANAGED_NETWORK_REASON
                                         ),
                                     }
                                 )
@@ -609,18 +625,25 @@ _NETWORK = either(
                             merge="pools",
                         ),
                         "options": ignored(
-                            replace(map_of(_TEXT, form="options"), item_key="key"), _OWN_NETWORK
+                            replace(map_of(_STRING, form="options"), item_key="key"),
+                            _MANAGED_NETWORK_REASON,
                         ),
                     }
                 ),
-                _SUBNETS,
+                _IPAM_IGNORED_REASON,
                 neutral=({}, []),
             ),
             "external": _EXTERNAL,
-            "internal": _CAST_FLAG,
-            "attachable": ignored(_CAST_FLAG, "only containers that dray runs are on its networks"),
-            "enable_ipv4": ignored(replace(_MAYBE_FLAG, cast="boolean"), _IPV4, neutral=(True,)),
-            "enable_ipv6": ignored(replace(_MAYBE_FLAG, cast="boolean"), _IPV4, neutral=(False,)),
+            "internal": _INTERPOLATED_BOOL,
+            "attachable": ignored(
+                _INTERPOLATED_BOOL, "only containers that dray runs are on its networks"
+            ),
+            "enable_ipv4": ignored(
+                replace(_OPTIONAL_BOOL, cast="boolean"), _IPV4_ONLY_REASON, neutral=(True,)
+            ),
+            "enable_ipv6": ignored(
+                replace(_OPTIONAL_BOOL, cast="boolean"), _IPV4_ONLY_REASON, neutral=(False,)
+            ),
             "labels": _merged_by_key(_LABELS),
         },
         always=("ipam",),
@@ -630,70 +653,72 @@ _VOLUME = either(
     _NULL,
     record(
         {
-            "name": _TEXT,
-            "driver": _TEXT,
-            "driver_opts": _OPTIONS,
+            "name": _STRING,
+            "driver": _STRING,
+            "driver_opts": _DRIVER_OPTIONS,
             "external": _EXTERNAL,
             "labels": replace(_LABELS, merge="concatenate"),
         }
     ),
 )
-_FILE_FIELDS = {
-    "name": _TEXT,
-    "environment": _TEXT,
-    "file": _TEXT,
+_CONFIG_AND_SECRET_FIELDS = {
+    "name": _STRING,
+    "environment": _STRING,
+    "file": _STRING,
     "external": _EXTERNAL,
     "labels": _LABELS,
-    "template_driver": _TEXT,
+    "template_driver": _STRING,
 }
-_CONFIG = record({**_FILE_FIELDS, "content": _TEXT})
+_CONFIG = record({**_CONFIG_AND_SECRET_FIELDS, "content": _STRING})
 _SECRET = record(
     {
-        **_FILE_FIELDS,
+        **_CONFIG_AND_SECRET_FIELDS,
         "driver": refused(
-            _TEXT, "dray calls no secret drivers", "put the secret into a file or a variable"
+            _STRING, "dray calls no secret drivers", "put the secret into a file or a variable"
         ),
         "driver_opts": refused(
-            _OPTIONS, "dray calls no secret drivers", "put the secret into a file or a variable"
+            _DRIVER_OPTIONS,
+            "dray calls no secret drivers",
+            "put the secret into a file or a variable",
         ),
     }
 )
 _MODEL = record(
     {
-        "name": _TEXT,
-        "model": _TEXT,
+        "name": _STRING,
+        "model": _STRING,
         "context_size": scalar("integer", form="integer"),
-        "runtime_flags": _TEXTS,
+        "runtime_flags": _STRING_LIST,
     },
     "model",
 )
 _INCLUDE = list_of(
     either(
-        _TEXT,
+        _STRING,
         record(
-            {"path": _TEXT_OR_TEXTS, "env_file": _TEXT_OR_TEXTS, "project_directory": _TEXT},
+            {"path": _STRING_OR_LIST, "env_file": _STRING_OR_LIST, "project_directory": _STRING},
             extensions=False,
         ),
     )
 )
 
-_TRIGGERS: Final = "like `x-dray.schedule`; without it only `dray run` runs the job"
+_TRIGGERS_NOTE: Final = "like `x-dray.schedule`; without it only `dray run` runs the job"
 # A job's other keys are validated as a service's.
 _JOB = record(
     {
         "triggers": noted(
             record(
                 {
-                    "schedule": noted(_TEXT, _TRIGGERS),
+                    "schedule": noted(_STRING, _TRIGGERS_NOTE),
                     "manual": refused(
-                        _FLAG,
+                        _BOOL,
                         "everybody who may deploy the project may run it",
                         "remove it",
                         neutral=(True,),
                     ),
                 }
             ),
-            _TRIGGERS,
+            _TRIGGERS_NOTE,
         )
     },
     form="open",
@@ -704,14 +729,14 @@ COMPOSE: Final = record(
         "version": ignored(
             scalar("text", form="unprinted"), "the specification no longer has versions"
         ),
-        "name": _TEXT,
+        "name": _STRING,
         "include": replace(_INCLUDE, form="unprinted"),
         "services": map_of(_SERVICE, names=True),
         "jobs": noted(
             replace(map_of(_JOB, names=True), form="unprinted"),
             "from a draft of the specification: services that run when they are triggered",
         ),
-        "models": _refused_models(map_of(_MODEL)),
+        "models": _unsupported_models_type(map_of(_MODEL)),
         "networks": map_of(_NETWORK),
         "volumes": map_of(_VOLUME, names=True),
         "secrets": map_of(_SECRET, names=True),
@@ -720,36 +745,40 @@ COMPOSE: Final = record(
 )
 
 
-def key_paths(kind: ValueType = COMPOSE, prefix: str = "") -> Iterator[tuple[str, ValueType]]:
+def key_paths(value_type: ValueType = COMPOSE, prefix: str = "") -> Iterator[tuple[str, ValueType]]:
     """Return every known key as its path pattern with its kind, parents first."""
-    for name, inner in (kind.fields or {}).items():
+    for name, inner in (value_type.fields or {}).items():
         path = f"{prefix}.{name}" if prefix else name
         yield path, inner
         yield from key_paths(inner, path)
-    if kind.values is not None:
-        yield from key_paths(kind.values, f"{prefix}.*")
-    if kind.items is not None:
-        yield from key_paths(kind.items, f"{prefix}[]")
+    if value_type.values is not None:
+        yield from key_paths(value_type.values, f"{prefix}.*")
+    if value_type.items is not None:
+        yield from key_paths(value_type.items, f"{prefix}[]")
 
 
 def walk_types(
-    kind: ValueType = COMPOSE, path: tuple[str, ...] = ()
+    value_type: ValueType = COMPOSE, path: tuple[str, ...] = ()
 ) -> Iterator[tuple[tuple[str, ...], ValueType]]:
     """Yield every value's path and type; `*` stands for any name or list item."""
-    yield path, kind
-    for name, inner in (kind.fields or {}).items():
+    yield path, value_type
+    for name, inner in (value_type.fields or {}).items():
         yield from walk_types(inner, (*path, name))
-    for element in (kind.values, kind.items):
+    for element in (value_type.values, value_type.items):
         if element is not None:
             yield from walk_types(element, (*path, "*"))
 
 
 def find_type(path: Iterable[str | int]) -> ValueType | None:
     """Return the type at a path of a file; None if the table does not have it."""
-    kind = COMPOSE
+    value_type = COMPOSE
     for step in path:
-        inner = kind.items if isinstance(step, int) else (kind.fields or {}).get(step, kind.values)
+        inner = (
+            value_type.items
+            if isinstance(step, int)
+            else (value_type.fields or {}).get(step, value_type.values)
+        )
         if inner is None:
             return None
-        kind = inner
-    return kind
+        value_type = inner
+    return value_type

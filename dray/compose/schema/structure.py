@@ -18,23 +18,23 @@ from dray.compose.schema.value_types import NAME_PATTERN, ValueType
 
 __all__ = ["check_section", "check_structure", "did_you_mean", "type_name"]
 
-_NAME = re.compile(NAME_PATTERN)
-_TYPE_WORDS: Final = {
+_NAME_REGEX = re.compile(NAME_PATTERN)
+_TYPE_DESCRIPTIONS: Final = {
     "text": "text",
     "number": "a number",
     "integer": "a whole number",
     "boolean": "true or false",
     "null": "nothing",
 }
-_CAST_FORMS: Final = ("count", "flag", "float", "integer", "opt out")
-_CUTOFF: Final = 0.7  # similarity above which a key counts as a typo
-_COMPARED_MAX: Final = 200  # known words that a wrong one is compared with
-_SHOWN_LENGTH: Final = 40
+_FORMS_CAST_FROM_STRING: Final = ("count", "flag", "float", "integer", "opt out")
+_TYPO_SIMILARITY_MIN: Final = 0.7  # similarity above which a key counts as a typo
+_TYPO_CANDIDATES_MAX: Final = 200  # known words that a wrong one is compared with
+_QUOTED_LENGTH_MAX: Final = 40
 
 
 def check_structure(tree: Any, problems: Problems) -> None:
     """Add to `problems` every place where a file's tree differs from the table of keys."""
-    _check(tree, COMPOSE, (), getattr(tree, "mark", None), problems)
+    _check_value(tree, COMPOSE, (), getattr(tree, "mark", None), problems)
 
 
 def check_section(tree: Map, section: str, problems: Problems) -> bool:
@@ -42,7 +42,7 @@ def check_section(tree: Map, section: str, problems: Problems) -> bool:
     assert COMPOSE.fields is not None
     before = problems.unpruned_count
     mark = tree.mark_of(section)
-    _check(tree[section], COMPOSE.fields[section], (section,), mark, problems)
+    _check_value(tree[section], COMPOSE.fields[section], (section,), mark, problems)
     return problems.unpruned_count == before
 
 
@@ -59,60 +59,67 @@ def type_name(value: object) -> str:
     if isinstance(value, int | float):
         return f"the number {value}"
     text = str(value)
-    return f"the text {text[:_SHOWN_LENGTH] + '…' if len(text) > _SHOWN_LENGTH else text!r}"
+    return (
+        f"the text {text[:_QUOTED_LENGTH_MAX] + '…' if len(text) > _QUOTED_LENGTH_MAX else text!r}"
+    )
 
 
 def did_you_mean(word: str, known: Iterable[str]) -> str:
     """Return a hint that names the known word that is most like `word`, or nothing."""
-    meant = _closest_match(word, known)
-    return f"did you mean {meant!r}?" if meant else ""
+    suggestion = _closest_match(word, known)
+    return f"did you mean {suggestion!r}?" if suggestion else ""
 
 
 def _closest_match(word: str, known: Iterable[str]) -> str:
     """Return the known word that is most like `word`, or nothing."""
     wanted = word.lower().replace("-", "_").replace(" ", "_")[:64]
-    alike = (
+    similar_length = (
         candidate for candidate in known if abs(len(candidate) - len(wanted)) <= len(wanted) // 2
     )
-    chosen = itertools.islice(alike, _COMPARED_MAX)
-    by_form = {candidate.lower().replace("-", "_"): candidate for candidate in chosen}
-    close = difflib.get_close_matches(wanted, by_form, n=1, cutoff=_CUTOFF)
-    return by_form[close[0]] if close else ""
+    chosen = itertools.islice(similar_length, _TYPO_CANDIDATES_MAX)
+    by_normal_form = {candidate.lower().replace("-", "_"): candidate for candidate in chosen}
+    close = difflib.get_close_matches(wanted, by_normal_form, n=1, cutoff=_TYPO_SIMILARITY_MIN)
+    return by_normal_form[close[0]] if close else ""
 
 
-def _check(value: Any, kind: ValueType, path: Keys, mark: Mark | None, problems: Problems) -> None:
-    if isinstance(value, Map) and kind.fields is not None:
-        _check_record(value, kind, path, problems)
-    elif isinstance(value, Map) and kind.values is not None:
-        _check_map(value, kind, path, problems)
-    elif isinstance(value, Seq) and kind.items is not None:
-        _check_list(value, kind, path, problems)
-    elif isinstance(value, Map | Seq) or not _is_scalar(value, kind.scalars):
-        is_unseen = isinstance(value, str) and "\xa0" in value  # `image:` and such a space
-        hint = "it contains a non-breaking space: type a normal one" if is_unseen else ""
+def _check_value(
+    value: Any, value_type: ValueType, path: Keys, mark: Mark | None, problems: Problems
+) -> None:
+    if isinstance(value, Map) and value_type.fields is not None:
+        _check_record(value, value_type, path, problems)
+    elif isinstance(value, Map) and value_type.values is not None:
+        _check_map(value, value_type, path, problems)
+    elif isinstance(value, Seq) and value_type.items is not None:
+        _check_list(value, value_type, path, problems)
+    elif isinstance(value, Map | Seq) or not _is_allowed_scalar(value, value_type.scalars):
+        has_nbsp = isinstance(value, str) and "\xa0" in value  # `image:` and such a space
+        hint = "it contains a non-breaking space: type a normal one" if has_nbsp else ""
         problems.add(
-            mark, path, f"must be {_describe_expected(kind)}, not {type_name(value)}", hint
+            mark,
+            path,
+            f"must be {_describe_expected_type(value_type)}, not {type_name(value)}",
+            hint,
         )
     else:
-        _check_scalar(value, kind, path, mark, problems)
+        _check_scalar(value, value_type, path, mark, problems)
 
 
-def _describe_expected(kind: ValueType) -> str:
+def _describe_expected_type(value_type: ValueType) -> str:
     words = []
-    if kind.is_mapping:
+    if value_type.is_mapping:
         words.append("a mapping")
-    if kind.items is not None:
+    if value_type.items is not None:
         words.append("a list")
-    scalars = dict.fromkeys(kind.scalars)
-    if kind.form in _CAST_FORMS and len(scalars) > 1:
+    scalars = dict.fromkeys(value_type.scalars)
+    if value_type.form in _FORMS_CAST_FROM_STRING and len(scalars) > 1:
         del scalars["text"]  # taken because of variables; what they hold must be the other type
-    words += [_TYPE_WORDS[name] for name in scalars]
+    words += [_TYPE_DESCRIPTIONS[name] for name in scalars]
     if len(words) == 1:
         return words[0]
     return f"{', '.join(words[:-1])} or {words[-1]}"
 
 
-def _is_scalar(value: Any, types: tuple[str, ...]) -> bool:
+def _is_allowed_scalar(value: Any, types: tuple[str, ...]) -> bool:
     if isinstance(value, str):
         return "text" in types
     if value is None:
@@ -125,32 +132,34 @@ def _is_scalar(value: Any, types: tuple[str, ...]) -> bool:
 
 
 def _check_scalar(
-    value: Any, kind: ValueType, path: Keys, mark: Mark | None, problems: Problems
+    value: Any, value_type: ValueType, path: Keys, mark: Mark | None, problems: Problems
 ) -> None:
     if isinstance(value, str):
-        if kind.choices and value not in kind.choices:
-            allowed = ", ".join(kind.choices[:-1]) + (" or " if kind.choices[1:] else "")
-            hint = did_you_mean(value, kind.choices)
-            message = f"must be {allowed}{kind.choices[-1]}, not {type_name(value)}"
+        if value_type.choices and value not in value_type.choices:
+            allowed = ", ".join(value_type.choices[:-1]) + (
+                " or " if value_type.choices[1:] else ""
+            )
+            hint = did_you_mean(value, value_type.choices)
+            message = f"must be {allowed}{value_type.choices[-1]}, not {type_name(value)}"
             problems.add(mark, path, message, hint)
-        elif kind.pattern and re.search(kind.pattern, value) is None:
+        elif value_type.pattern and re.search(value_type.pattern, value) is None:
             problems.add(mark, path, f"{value!r} is not a valid {path[-1]}")
     elif isinstance(value, int | float) and not isinstance(value, bool):
-        if kind.minimum is not None and value < kind.minimum:
-            problems.add(mark, path, f"must be {kind.minimum} or more, not {value}")
-        if kind.maximum is not None and value > kind.maximum:
-            problems.add(mark, path, f"must be {kind.maximum} or less, not {value}")
+        if value_type.minimum is not None and value < value_type.minimum:
+            problems.add(mark, path, f"must be {value_type.minimum} or more, not {value}")
+        if value_type.maximum is not None and value > value_type.maximum:
+            problems.add(mark, path, f"must be {value_type.maximum} or less, not {value}")
 
 
-def _check_record(value: Map, kind: ValueType, path: Keys, problems: Problems) -> None:
-    assert kind.fields is not None
+def _check_record(value: Map, value_type: ValueType, path: Keys, problems: Problems) -> None:
+    assert value_type.fields is not None
     for key, inner in value.items():
-        field = kind.fields.get(key)
+        field = value_type.fields.get(key)
         if field is not None:
-            _check(inner, field, (*path, key), value.mark_of(key), problems)
-        elif not (key.startswith("x-") and kind.extensions) and kind.form != "open":
-            _report_unknown_key(value, key, kind.fields, path, problems)
-    for key in kind.required:
+            _check_value(inner, field, (*path, key), value.mark_of(key), problems)
+        elif not (key.startswith("x-") and value_type.extensions) and value_type.form != "open":
+            _report_unknown_key(value, key, value_type.fields, path, problems)
+    for key in value_type.required:
         if problems.is_refused((*path, key)):
             problems.refuse(path)  # later stages count on its required keys
         elif key not in value:
@@ -160,11 +169,11 @@ def _check_record(value: Map, kind: ValueType, path: Keys, problems: Problems) -
 def _report_unknown_key(
     value: Map, key: str, fields: Mapping[str, ValueType], path: Keys, problems: Problems
 ) -> None:
-    meant = _closest_match(key, fields)
-    hint = f"did you mean {meant!r}?" if meant else _misplaced_key_hint(key, path)
-    if meant:
-        if meant not in value:
-            problems.mark_incomplete((*path, meant))
+    suggestion = _closest_match(key, fields)
+    hint = f"did you mean {suggestion!r}?" if suggestion else _misplaced_key_hint(key, path)
+    if suggestion:
+        if suggestion not in value:
+            problems.mark_incomplete((*path, suggestion))
     elif len(path) > 2:
         problems.mark_incomplete(path)  # the key may stand for any that is missing
     problems.add(value.key_mark(key), (*path, key), "is not a known key", hint)
@@ -189,23 +198,23 @@ def _misplaced_key_hint(key: str, path: Keys) -> str:
     return ""
 
 
-def _check_map(value: Map, kind: ValueType, path: Keys, problems: Problems) -> None:
-    assert kind.values is not None
+def _check_map(value: Map, value_type: ValueType, path: Keys, problems: Problems) -> None:
+    assert value_type.values is not None
     for key, inner in value.items():
-        if kind.names and _NAME.fullmatch(key) is None:
-            message = f"{key[:_SHOWN_LENGTH]!r} is not a valid name"
+        if value_type.names and _NAME_REGEX.fullmatch(key) is None:
+            message = f"{key[:_QUOTED_LENGTH_MAX]!r} is not a valid name"
             hint = "a name may contain letters, digits and . _ -"
             problems.add(value.key_mark(key), (*path, key), message, hint)
             continue
-        _check(inner, kind.values, (*path, key), value.mark_of(key), problems)
+        _check_value(inner, value_type.values, (*path, key), value.mark_of(key), problems)
 
 
-def _check_list(value: Seq, kind: ValueType, path: Keys, problems: Problems) -> None:
-    assert kind.items is not None
+def _check_list(value: Seq, value_type: ValueType, path: Keys, problems: Problems) -> None:
+    assert value_type.items is not None
     seen: set[object] = set()
     for index, inner in enumerate(value):
-        _check(inner, kind.items, (*path, index), value.mark_of(index), problems)
-        if kind.unique:
+        _check_value(inner, value_type.items, (*path, index), value.mark_of(index), problems)
+        if value_type.unique:
             name = repr(plain(inner)) if isinstance(inner, Map | Seq) else inner
             if name in seen:
                 problems.add(value.mark_of(index), (*path, index), "is in the list twice")

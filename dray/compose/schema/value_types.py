@@ -94,28 +94,54 @@ class ValueType:
         return self.fields is not None or self.values is not None
 
 
-def scalar(*types: str, form: str = "text", **more: object) -> ValueType:
-    """Return a kind of scalars of these types."""
-    return replace(ValueType(types, form=form), **more)  # type: ignore[arg-type]
+def scalar(
+    *types: str,
+    form: str = "text",
+    choices: tuple[str, ...] = (),
+    pattern: str = "",
+    minimum: int | None = None,
+    maximum: int | None = None,
+    keep: bool = False,
+    cast: Cast | None = None,
+) -> ValueType:
+    """Return a scalar type; the arguments are those of `ValueType`."""
+    return ValueType(
+        types,
+        form=form,
+        choices=choices,
+        pattern=pattern,
+        minimum=minimum,
+        maximum=maximum,
+        keep=keep,
+        cast=cast,
+    )
 
 
 def list_of(items: ValueType, *, unique: bool = False) -> ValueType:
-    """Return a kind of lists."""
+    """Return the type of a list."""
     return ValueType(items=items, unique=unique)
 
 
 def map_of(values: ValueType, *, names: bool = False, form: str = "") -> ValueType:
-    """Return a kind of mappings with user-defined keys."""
+    """Return the type of a mapping with user-defined keys."""
     return ValueType(values=values, names=names, form=form)
 
 
-def record(fields: Mapping[str, ValueType], *required: str, **more: object) -> ValueType:
-    """Return a kind of mappings with known keys."""
-    return replace(ValueType(fields=fields, required=required), **more)  # type: ignore[arg-type]
+def record(
+    fields: Mapping[str, ValueType],
+    *required: str,
+    form: str = "",
+    always: tuple[str, ...] = (),
+    extensions: bool = True,
+) -> ValueType:
+    """Return the type of a mapping with known keys."""
+    return ValueType(
+        fields=fields, required=required, form=form, always=always, extensions=extensions
+    )
 
 
 def either(*options: ValueType, form: str = "") -> ValueType:
-    """Return the union of several kinds."""
+    """Return the union of several types."""
     joined = options[0]
     for option in options[1:]:
         joined = replace(
@@ -134,18 +160,20 @@ def either(*options: ValueType, form: str = "") -> ValueType:
     return replace(joined, form=form)
 
 
-def noted(kind: ValueType, note: str) -> ValueType:
+def noted(value_type: ValueType, note: str) -> ValueType:
     """Add a note for the manual and the JSON Schema to a supported key."""
-    return replace(kind, support=KeySupport("", reason=note))
+    return replace(value_type, support=KeySupport("", reason=note))
 
 
-def ignored(kind: ValueType, reason: str, *, neutral: tuple[object, ...] = ()) -> ValueType:
+def ignored(value_type: ValueType, reason: str, *, neutral: tuple[object, ...] = ()) -> ValueType:
     """Mark a key as accepted without effect; `neutral` values get no warning."""
-    return replace(kind, support=KeySupport("", Treatment.MEANINGLESS, reason, neutral=neutral))
+    return replace(
+        value_type, support=KeySupport("", Treatment.MEANINGLESS, reason, neutral=neutral)
+    )
 
 
 def refused(
-    kind: ValueType,
+    value_type: ValueType,
     reason: str,
     instead: str,
     *,
@@ -154,4 +182,4 @@ def refused(
 ) -> ValueType:
     """Mark a key as unsupported; the arguments are those of `KeySupport`."""
     support = KeySupport("", Treatment.REFUSED, reason, instead, neutral, is_vital)
-    return replace(kind, support=support)
+    return replace(value_type, support=support)

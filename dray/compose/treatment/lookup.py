@@ -26,9 +26,9 @@ __all__ = [
     "unknown",
 ]
 
-_ANY: Final = "*"
-_ITEM: Final = "[]"
-_EXTENSION: Final = "x-"
+_WILDCARD: Final = "*"
+_LIST_ITEM_SEGMENT: Final = "[]"
+_EXTENSION_PREFIX: Final = "x-"
 
 
 @dataclass(slots=True)
@@ -42,15 +42,15 @@ class _TrieNode:
     def grow(self, path: str) -> _TrieNode:
         """Return the branch of a table path, made when it is missing."""
         branch = self
-        for step in path.replace(_ITEM, f".{_ITEM}").split("."):
+        for step in path.replace(_LIST_ITEM_SEGMENT, f".{_LIST_ITEM_SEGMENT}").split("."):
             branch = branch.below.setdefault(step, _TrieNode())
         return branch
 
     def child(self, step: Step) -> _TrieNode | None:
         """Return the branch below for a key or an index of a file."""
         if isinstance(step, int):
-            return self.below.get(_ITEM)
-        return self.below.get(step) or self.below.get(_ANY)
+            return self.below.get(_LIST_ITEM_SEGMENT)
+        return self.below.get(step) or self.below.get(_WILDCARD)
 
 
 def _build_trie() -> _TrieNode:
@@ -62,11 +62,11 @@ def _build_trie() -> _TrieNode:
     return root
 
 
-_ROOT: Final = _build_trie()
-_UNKNOWN: Final = KeySupport(
+_SUPPORT_TRIE: Final = _build_trie()
+_UNKNOWN_KEY_SUPPORT: Final = KeySupport(
     "", Treatment.REFUSED, reason="dray does not know this key", instead="remove it"
 )
-_FOREIGN_EXTENSION: Final = KeySupport(
+_OTHER_EXTENSION_SUPPORT: Final = KeySupport(
     "x-*", Treatment.MEANINGLESS, reason="dray reads `x-dray` and `x-ports` only"
 )
 
@@ -91,7 +91,7 @@ class Finding:
     @property
     def is_unknown(self) -> bool:
         """Whether the table has no such key."""
-        return self.row is _UNKNOWN
+        return self.row is _UNKNOWN_KEY_SUPPORT
 
     @property
     def message(self) -> str:
@@ -113,15 +113,19 @@ class Finding:
 
 def unknown(path: Path) -> Finding:
     """Return the finding for an unknown or unread key."""
-    return Finding(path, _UNKNOWN)
+    return Finding(path, _UNKNOWN_KEY_SUPPORT)
 
 
 def row_of(path: Path) -> KeySupport | None:
     """Return the treatment of a file's path: its own row, or that of the nearest key above it."""
-    branch, row = _ROOT, None
+    branch, row = _SUPPORT_TRIE, None
     for step in path:
-        if isinstance(step, str) and step.startswith(_EXTENSION) and step not in branch.below:
-            return _FOREIGN_EXTENSION
+        if (
+            isinstance(step, str)
+            and step.startswith(_EXTENSION_PREFIX)
+            and step not in branch.below
+        ):
+            return _OTHER_EXTENSION_SUPPORT
         child = branch.child(step)
         if child is None:
             return row if row is not None and not branch.below else None
@@ -134,7 +138,7 @@ def find_unapplied_keys(config: Mapping[str, object]) -> list[Finding]:
 
     Nothing below a refused or meaningless key is listed again.
     """
-    return list(_check_children(config, (), _ROOT))
+    return list(_check_children(config, (), _SUPPORT_TRIE))
 
 
 def _check_children(value: object, path: Path, branch: _TrieNode) -> Iterator[Finding]:
@@ -150,30 +154,30 @@ def _check_children(value: object, path: Path, branch: _TrieNode) -> Iterator[Fi
 def _check_key(value: object, path: Path, parent: _TrieNode) -> Iterator[Finding]:
     """Yield the findings at and below one key."""
     step = path[-1]
-    branch = parent.below.get(_ITEM if isinstance(step, int) else step)
+    branch = parent.below.get(_LIST_ITEM_SEGMENT if isinstance(step, int) else step)
     if branch is None and isinstance(step, str):
-        if step.startswith(_EXTENSION):
+        if step.startswith(_EXTENSION_PREFIX):
             # Other tools' extensions or YAML anchors: report only likely typos of x-dray.
             if get_close_matches(step, ("x-dray",), cutoff=0.8):
-                yield Finding(path, _FOREIGN_EXTENSION)
+                yield Finding(path, _OTHER_EXTENSION_SUPPORT)
             return
-        branch = parent.below.get(_ANY)
+        branch = parent.below.get(_WILDCARD)
     if branch is None:
-        yield Finding(path, _UNKNOWN)
+        yield Finding(path, _UNKNOWN_KEY_SUPPORT)
         return
-    valued = _find_value_row(value, branch.values) if branch.values else None
-    if valued is not None and valued.key:
+    override = _find_value_support(value, branch.values) if branch.values else None
+    if override is not None and override.key:
         # An item of a list, such as a mount, is refused as a whole; of other mappings one key.
-        is_whole = isinstance(step, int) and valued.row.treatment is not Treatment.MEANINGLESS
-        options = () if is_whole else _check_options(value, path, branch.values)
+        rejects_item = isinstance(step, int) and override.row.treatment is not Treatment.MEANINGLESS
+        options = () if rejects_item else _check_options(value, path, branch.values)
         yield from options
         if options:
             return
-        valued = valued if is_whole else None
-    row = branch.row if valued is None else valued.row
-    if row is not None and _is_reported(value, row):
+        override = override if rejects_item else None
+    row = branch.row if override is None else override.row
+    if row is not None and _should_report(value, row):
         yield Finding(path, row)
-    elif branch.below and valued is None:
+    elif branch.below and override is None:
         yield from _check_children(value, path, branch)
 
 
@@ -183,11 +187,11 @@ def _check_options(value: object, path: Path, rows: list[ValueSupport]) -> tuple
     return tuple(
         Finding((*path, row.key), row.row)
         for row in rows
-        if _matches_value_row(value, row) and _is_reported(options[row.key], row.row)
+        if _matches_value_support(value, row) and _should_report(options[row.key], row.row)
     )
 
 
-def _is_reported(value: object, row: KeySupport) -> bool:
+def _should_report(value: object, row: KeySupport) -> bool:
     """Return whether a value asks for something that dray does not do."""
     return row.treatment is not Treatment.HONOURED and not any(
         _is_same_value(value, neutral) for neutral in row.neutral
@@ -198,11 +202,11 @@ def _is_same_value(value: object, other: object) -> bool:
     return value == other and isinstance(value, bool) is isinstance(other, bool)
 
 
-def _find_value_row(value: object, rows: list[ValueSupport]) -> ValueSupport | None:
-    return next((row for row in rows if _matches_value_row(value, row)), None)
+def _find_value_support(value: object, rows: list[ValueSupport]) -> ValueSupport | None:
+    return next((row for row in rows if _matches_value_support(value, row)), None)
 
 
-def _matches_value_row(value: object, row: ValueSupport) -> bool:
+def _matches_value_support(value: object, row: ValueSupport) -> bool:
     if row.key:
         if not isinstance(value, dict) or row.key not in value:
             return False
@@ -211,6 +215,6 @@ def _matches_value_row(value: object, row: ValueSupport) -> bool:
         return False
     text = str(value)
     return any(
-        text.startswith(value[:-1]) if value.endswith(_ANY) else text == value
+        text.startswith(value[:-1]) if value.endswith(_WILDCARD) else text == value
         for value in row.values
     )

@@ -16,37 +16,42 @@ from dray.compose.treatment.network_security import NETWORK_SECURITY_ROWS
 
 __all__ = ["ROWS", "VALUE_ROWS"]
 
-_SERVICE: Final = "services.*."
-_UNMANAGED_CONTAINER: Final = (
+_SERVICE_PATH_PREFIX: Final = "services.*."
+_UNMANAGED_CONTAINER_REASON: Final = (
     "dray does not manage the other container, and it may be on another node"
 )
 _SUPPORTED: Final = KeySupport("")
 
 
-def _key_rows(kind: ValueType, prefix: str, inherited: KeySupport) -> Iterator[KeySupport]:
+def _derive_key_support(
+    value_type: ValueType, prefix: str, inherited: KeySupport
+) -> Iterator[KeySupport]:
     """Yield a row for each key below a type; keys below an unsupported key inherit its status."""
-    for name, inner in (kind.fields or {}).items():
+    for name, inner in (value_type.fields or {}).items():
         row = replace(inner.support or inherited, path=f"{prefix}.{name}" if prefix else name)
         yield row
         is_supported = row.treatment is Treatment.HONOURED
-        yield from _key_rows(
+        yield from _derive_key_support(
             inner, row.path, _SUPPORTED if is_supported else replace(row, neutral=())
         )
-    if kind.values is not None:
-        yield from _key_rows(kind.values, f"{prefix}.*", inherited)
-    if kind.items is not None:
-        yield from _key_rows(kind.items, f"{prefix}[]", inherited)
+    if value_type.values is not None:
+        yield from _derive_key_support(value_type.values, f"{prefix}.*", inherited)
+    if value_type.items is not None:
+        yield from _derive_key_support(value_type.items, f"{prefix}[]", inherited)
 
 
-def _canonical_rows() -> list[KeySupport]:
+def _canonical_only_key_support() -> list[KeySupport]:
     """Return rows for entries and list items, and for keys that only a canonical config has."""
-    blkio = _SERVICE + "blkio_config."
+    blkio = _SERVICE_PATH_PREFIX + "blkio_config."
     paths = [
         *(
             f"{section}.*"
             for section in ("services", "jobs", "networks", "volumes", "configs", "secrets")
         ),
-        *(_SERVICE + key for key in ("networks.*", "networks.default", "ports[]", "volumes[]")),
+        *(
+            _SERVICE_PATH_PREFIX + key
+            for key in ("networks.*", "networks.default", "ports[]", "volumes[]")
+        ),
         "secrets.*.content",
         # Docker Compose prints these with a capital.
         *(f"{blkio}weight_device[].{key}" for key in ("Path", "Weight")),
@@ -59,25 +64,27 @@ def _canonical_rows() -> list[KeySupport]:
     return [KeySupport(path) for path in paths]
 
 
-def _x_dray_rows(below: str, words: Iterable[KeySpec]) -> list[KeySupport]:
+def _x_dray_key_support(prefix: str, key_specs: Iterable[KeySpec]) -> list[KeySupport]:
     """Return one row per `x-dray` key, including nested keys."""
     rows: list[KeySupport] = []
-    for word in words:
-        path = f"{below}.{word.name}"
-        rows.append(KeySupport(path, reason=word.means))
-        rows += _x_dray_rows(f"{path}[]" if word.kind is Kind.RULES else path, word.words)
+    for key_spec in key_specs:
+        path = f"{prefix}.{key_spec.name}"
+        rows.append(KeySupport(path, reason=key_spec.means))
+        rows += _x_dray_key_support(
+            f"{path}[]" if key_spec.kind is Kind.RULES else path, key_spec.words
+        )
     return rows
 
 
 ROWS: Final[tuple[KeySupport, ...]] = (
-    *_key_rows(COMPOSE, "", _SUPPORTED),
-    *_canonical_rows(),
+    *_derive_key_support(COMPOSE, "", _SUPPORTED),
+    *_canonical_only_key_support(),
     KeySupport("x-dray", reason="what dray adds to Compose"),
-    *_x_dray_rows("x-dray", PROJECT_KEYS),
-    KeySupport(_SERVICE + "x-dray", reason="what dray adds"),
-    *_x_dray_rows(_SERVICE + "x-dray", SERVICE_KEYS),
+    *_x_dray_key_support("x-dray", PROJECT_KEYS),
+    KeySupport(_SERVICE_PATH_PREFIX + "x-dray", reason="what dray adds"),
+    *_x_dray_key_support(_SERVICE_PATH_PREFIX + "x-dray", SERVICE_KEYS),
     KeySupport(
-        _SERVICE + "x-ports",
+        _SERVICE_PATH_PREFIX + "x-ports",
         reason="Uncloud's form of x-dray.ingress; with @host, of ports in mode host",
     ),
 )
@@ -88,58 +95,60 @@ def _supported_values(path: str, values: str, *, key: str = "") -> ValueSupport:
     return ValueSupport(path, tuple(values.split()), KeySupport(path), key)
 
 
-def _refused_values(
+def _unsupported_values(
     path: str, values: str, reason: str, instead: str, *, key: str = "", is_vital: bool = False
 ) -> ValueSupport:
     row = KeySupport(path, Treatment.REFUSED, reason, instead, (), is_vital)
     return ValueSupport(path, tuple(values.split()), row, key)
 
 
-_ONE_GPU: Final = "without a number, a container gets one GPU"
+_SINGLE_GPU_REASON: Final = "without a number, a container gets one GPU"
 
 VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
-    _supported_values(_SERVICE + "deploy.mode", "global"),
-    _supported_values(_SERVICE + "deploy.mode", "replicated-job global-job"),
-    _supported_values(_SERVICE + "deploy.endpoint_mode", "dnsrr"),
-    _supported_values(_SERVICE + "ports[]", "host", key="mode"),
-    _supported_values(_SERVICE + "pull_policy", "build"),
-    _refused_values(
+    _supported_values(_SERVICE_PATH_PREFIX + "deploy.mode", "global"),
+    _supported_values(_SERVICE_PATH_PREFIX + "deploy.mode", "replicated-job global-job"),
+    _supported_values(_SERVICE_PATH_PREFIX + "deploy.endpoint_mode", "dnsrr"),
+    _supported_values(_SERVICE_PATH_PREFIX + "ports[]", "host", key="mode"),
+    _supported_values(_SERVICE_PATH_PREFIX + "pull_policy", "build"),
+    _unsupported_values(
         "networks.*.driver",
         "macvlan ipvlan host",
         "containers have no address in the network of their node",
         "remove it, and publish ports or write network_mode: host",
     ),
-    _supported_values(_SERVICE + "network_mode", "host none"),
-    _supported_values(_SERVICE + "network_mode", "service:*"),
-    _refused_values(
-        _SERVICE + "network_mode",
+    _supported_values(_SERVICE_PATH_PREFIX + "network_mode", "host none"),
+    _supported_values(_SERVICE_PATH_PREFIX + "network_mode", "service:*"),
+    _unsupported_values(
+        _SERVICE_PATH_PREFIX + "network_mode",
         "container:*",
-        _UNMANAGED_CONTAINER,
+        _UNMANAGED_CONTAINER_REASON,
         "name a service of the file, or use a network",
         is_vital=True,
     ),
     ValueSupport(
-        _SERVICE + "network_mode",
+        _SERVICE_PATH_PREFIX + "network_mode",
         ("*",),
         KeySupport(
-            _SERVICE + "network_mode",
+            _SERVICE_PATH_PREFIX + "network_mode",
             reason="the network of that name, as an external one under `networks:`",
         ),
     ),
-    *(_supported_values(_SERVICE + key, "service:*") for key in ("ipc", "pid")),
+    *(_supported_values(_SERVICE_PATH_PREFIX + key, "service:*") for key in ("ipc", "pid")),
     *(
-        _refused_values(
-            _SERVICE + key,
+        _unsupported_values(
+            _SERVICE_PATH_PREFIX + key,
             "container:*",
-            _UNMANAGED_CONTAINER,
+            _UNMANAGED_CONTAINER_REASON,
             f"name a service of the file, or remove {key}",
         )
         for key in ("ipc", "pid")
     ),
-    _supported_values(_SERVICE + "volumes[]", "tmpfs image", key="type"),
-    _refused_values(_SERVICE + "volumes[]", "npipe", WINDOWS_ONLY, "use a bind mount", key="type"),
-    _refused_values(
-        _SERVICE + "volumes[]",
+    _supported_values(_SERVICE_PATH_PREFIX + "volumes[]", "tmpfs image", key="type"),
+    _unsupported_values(
+        _SERVICE_PATH_PREFIX + "volumes[]", "npipe", WINDOWS_ONLY, "use a bind mount", key="type"
+    ),
+    _unsupported_values(
+        _SERVICE_PATH_PREFIX + "volumes[]",
         "cluster",
         "dray has no CSI volumes",
         "use a volume with a driver",
@@ -147,9 +156,15 @@ VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
     ),
     *(
         ValueSupport(
-            path, ("-1", "all"), KeySupport(path, Treatment.MEANINGLESS, _ONE_GPU), "count"
+            path,
+            ("-1", "all"),
+            KeySupport(path, Treatment.MEANINGLESS, _SINGLE_GPU_REASON),
+            "count",
         )
-        for path in (_SERVICE + "gpus[]", _SERVICE + "deploy.resources.reservations.devices[]")
+        for path in (
+            _SERVICE_PATH_PREFIX + "gpus[]",
+            _SERVICE_PATH_PREFIX + "deploy.resources.reservations.devices[]",
+        )
     ),
     *NETWORK_SECURITY_ROWS,
 )

@@ -33,7 +33,7 @@ _PULL_POLICIES: Final = {
     # What the client built and pushed is a new reference each time: fetched when it is not there.
     "build": PullPolicy.MISSING,
 }
-_REFRESH_AFTER: Final = {"refresh": "1d", "daily": "1d", "weekly": "1w"}
+_REFRESH_INTERVAL_BY_POLICY: Final = {"refresh": "1d", "daily": "1d", "weekly": "1w"}
 _SECURITY_KEYS: Final = frozenset(
     {
         "privileged",
@@ -53,7 +53,7 @@ _SECURITY_KEYS: Final = frozenset(
         "credential_spec",
     }
 )
-_SIGNAL: Final = re.compile(r"(SIG)?[A-Z][A-Z0-9+-]{1,15}|[1-9][0-9]?")
+_SIGNAL_PATTERN: Final = re.compile(r"(SIG)?[A-Z][A-Z0-9+-]{1,15}|[1-9][0-9]?")
 
 
 def default_image(project: str, service: str) -> str:
@@ -79,7 +79,7 @@ def container(service: ConfigCursor, project: str) -> ContainerSpec:
         init=service.at("init").maybe_flag(),
         tty=service.at("tty").flag(),
         stdin_open=service.at("stdin_open").flag(),
-        stop_signal=_stop_signal(service.at("stop_signal")),
+        stop_signal=_parse_stop_signal(service.at("stop_signal")),
         stop_grace_s=service.at("stop_grace_period").duration(STOP_GRACE_S),
         mounts=mounts(service),
         configs=file_mounts(service.at("configs"), "/"),
@@ -92,7 +92,7 @@ def container(service: ConfigCursor, project: str) -> ContainerSpec:
         dns=service.at("dns").texts(),
         dns_search=service.at("dns_search").texts(),
         dns_opt=service.at("dns_opt").texts(),
-        extra_hosts=_extra_hosts(service.at("extra_hosts")),
+        extra_hosts=_parse_extra_hosts(service.at("extra_hosts")),
         security=_convert_security(service),
         limits=limits(service),
         runtime=service.at("runtime").text(),
@@ -111,7 +111,7 @@ def _service_environment(service: ConfigCursor) -> tuple[EnvVar, ...]:
 
 
 def _convert_image(service: ConfigCursor, default: str) -> ImageOptions:
-    policy, refresh_after_s = _pull_policy(service.at("pull_policy"))
+    policy, refresh_after_s = _parse_pull_policy(service.at("pull_policy"))
     after = service.at("pull_refresh_after")
     if after.is_given:
         policy, refresh_after_s = PullPolicy.REFRESH, after.duration()
@@ -123,38 +123,38 @@ def _convert_image(service: ConfigCursor, default: str) -> ImageOptions:
     )
 
 
-def _pull_policy(place: ConfigCursor) -> tuple[PullPolicy, float]:
-    text = place.text()
+def _parse_pull_policy(cursor: ConfigCursor) -> tuple[PullPolicy, float]:
+    text = cursor.text()
     if (policy := _PULL_POLICIES.get(text)) is not None:
         return policy, 0.0
-    age = _REFRESH_AFTER.get(text, text.removeprefix("every_"))
-    if text in _REFRESH_AFTER or text.startswith("every_"):
-        after = place.read_as(age).duration()
+    age = _REFRESH_INTERVAL_BY_POLICY.get(text, text.removeprefix("every_"))
+    if text in _REFRESH_INTERVAL_BY_POLICY or text.startswith("every_"):
+        after = cursor.read_as(age).duration()
         return PullPolicy.REFRESH, after
-    place.fault(
+    cursor.fault(
         f"{text!r} is not a pull policy",
         "write always, missing, never, daily, weekly, every_12h or build",
     )
     return PullPolicy.MISSING, 0.0
 
 
-def _stop_signal(place: ConfigCursor) -> str:
-    text = place.text()
-    if text and _SIGNAL.fullmatch(text) is None:
-        place.fault(f"{text!r} is not a signal", "write it as SIGTERM or 15")
+def _parse_stop_signal(cursor: ConfigCursor) -> str:
+    text = cursor.text()
+    if text and _SIGNAL_PATTERN.fullmatch(text) is None:
+        cursor.fault(f"{text!r} is not a signal", "write it as SIGTERM or 15")
     return text
 
 
-def _extra_hosts(place: ConfigCursor) -> tuple[tuple[str, str], ...]:
+def _parse_extra_hosts(cursor: ConfigCursor) -> tuple[tuple[str, str], ...]:
     """Return (name, address) of `name=address`, `name:address` or a mapping."""
-    if not isinstance(place.value, list):
+    if not isinstance(cursor.value, list):
         return tuple(
             (name, address)
-            for name, entry in place.entries()
+            for name, entry in cursor.entries()
             for address in (entry.texts() if isinstance(entry.value, list) else (entry.text(),))
         )
     pairs: list[tuple[str, str]] = []
-    for item in place.items():
+    for item in cursor.items():
         text = item.text()
         name, separator, address = text.partition("=" if "=" in text else ":")
         if not separator:
@@ -164,8 +164,8 @@ def _extra_hosts(place: ConfigCursor) -> tuple[tuple[str, str], ...]:
     return tuple(pairs)
 
 
-def _convert_logging(place: ConfigCursor) -> Logging:
-    return Logging(place.at("driver").text(), place.at("options").pairs())
+def _convert_logging(cursor: ConfigCursor) -> Logging:
+    return Logging(cursor.at("driver").text(), cursor.at("options").pairs())
 
 
 def _convert_security(service: ConfigCursor) -> Security:
@@ -176,7 +176,7 @@ def _convert_security(service: ConfigCursor) -> Security:
         read_only=service.at("read_only").flag(),
         cap_add=service.at("cap_add").texts(),
         cap_drop=service.at("cap_drop").texts(),
-        security_opt=_security_options(service.at("security_opt")),
+        security_opt=_convert_security_options(service.at("security_opt")),
         userns_mode=service.at("userns_mode").text(),
         pid_mode=service.at("pid").text(),
         ipc_mode=service.at("ipc").text(),
@@ -186,35 +186,35 @@ def _convert_security(service: ConfigCursor) -> Security:
         device_cgroup_rules=service.at("device_cgroup_rules").texts(),
         sysctls=service.at("sysctls").pairs(),
         use_api_socket=service.at("use_api_socket").flag(),
-        credential_spec=_credential_spec(service.at("credential_spec")),
+        credential_spec=_convert_credential_spec(service.at("credential_spec")),
     )
 
 
-def _security_options(place: ConfigCursor) -> tuple[str, ...]:
+def _convert_security_options(cursor: ConfigCursor) -> tuple[str, ...]:
     """Return the options; the engine takes the text of a seccomp profile, not its file."""
-    return tuple(_inline_seccomp_profile(item) for item in place.items())
+    return tuple(_inline_seccomp_profile(item) for item in cursor.items())
 
 
-def _inline_seccomp_profile(place: ConfigCursor) -> str:
-    path = seccomp_file(place.text())
+def _inline_seccomp_profile(cursor: ConfigCursor) -> str:
+    path = seccomp_file(cursor.text())
     if path is None:
-        return place.text()
-    content = place.sheet.view.contents.get(place.path)
+        return cursor.text()
+    content = cursor.sheet.view.contents.get(cursor.path)
     if content is None:
-        place.fault(f"there is no file {path}", "create it, or name another one")
+        cursor.fault(f"there is no file {path}", "create it, or name another one")
         return ""
     try:
         return f"seccomp={json.dumps(json.loads(content), separators=(',', ':'))}"
     except (ValueError, RecursionError):
-        place.fault(f"{path} is not JSON", "write a seccomp profile")
+        cursor.fault(f"{path} is not JSON", "write a seccomp profile")
         return ""
 
 
-def _credential_spec(place: ConfigCursor) -> CredentialSpec | None:
-    if not place.is_given:
+def _convert_credential_spec(cursor: ConfigCursor) -> CredentialSpec | None:
+    if not cursor.is_given:
         return None
     return CredentialSpec(
-        config=place.at("config").text(),
-        file=place.at("file").text(),
-        registry=place.at("registry").text(),
+        config=cursor.at("config").text(),
+        file=cursor.at("file").text(),
+        registry=cursor.at("registry").text(),
     )

@@ -8,28 +8,28 @@ from dray.model import EnvVar, Healthcheck, HealthcheckKind, Hook
 __all__ = ["environment", "healthcheck", "hooks"]
 
 
-def healthcheck(place: ConfigCursor) -> Healthcheck | None:
+def healthcheck(cursor: ConfigCursor) -> Healthcheck | None:
     """Return the health check of a service; None: the image's own."""
-    if not place.is_given:
+    if not cursor.is_given:
         return None
-    kind, command = _parse_test(place)
+    kind, command = _parse_healthcheck_test(cursor)
     return Healthcheck(
         kind=kind,
         command=command,
-        interval_s=place.at("interval").maybe_duration(),
-        timeout_s=place.at("timeout").maybe_duration(),
-        start_period_s=place.at("start_period").maybe_duration(),
-        start_interval_s=place.at("start_interval").maybe_duration(),
-        retries=_parse_retries(place.at("retries")),
+        interval_s=cursor.at("interval").maybe_duration(),
+        timeout_s=cursor.at("timeout").maybe_duration(),
+        start_period_s=cursor.at("start_period").maybe_duration(),
+        start_interval_s=cursor.at("start_interval").maybe_duration(),
+        retries=_parse_retries(cursor.at("retries")),
     )
 
 
-def _parse_test(place: ConfigCursor) -> tuple[HealthcheckKind, tuple[str, ...]]:
-    test = place.at("test")
+def _parse_healthcheck_test(cursor: ConfigCursor) -> tuple[HealthcheckKind, tuple[str, ...]]:
+    test = cursor.at("test")
     words = test.texts()
     if isinstance(test.value, str):
         words = ("CMD-SHELL", *words)
-    if place.at("disable").flag():
+    if cursor.at("disable").flag():
         return HealthcheckKind.DISABLED, ()
     if not words:
         return HealthcheckKind.INHERIT, ()
@@ -49,38 +49,40 @@ def _parse_test(place: ConfigCursor) -> tuple[HealthcheckKind, tuple[str, ...]]:
     return HealthcheckKind.INHERIT, ()
 
 
-def _parse_retries(place: ConfigCursor) -> int | None:
-    retries = place.maybe_integer()
+def _parse_retries(cursor: ConfigCursor) -> int | None:
+    retries = cursor.maybe_integer()
     if retries is not None and retries < 0:
-        place.fault(f"{retries} is not a number of retries")
+        cursor.fault(f"{retries} is not a number of retries")
         return None
     return retries
 
 
-def hooks(place: ConfigCursor) -> tuple[Hook, ...]:
+def hooks(cursor: ConfigCursor) -> tuple[Hook, ...]:
     """Return the commands of `post_start` or `pre_stop`, in order."""
-    return tuple(_convert_hook(item) for item in place.items())
+    return tuple(_convert_hook(item) for item in cursor.items())
 
 
-def _convert_hook(place: ConfigCursor) -> Hook:
-    command = place.at("command").texts()
+def _convert_hook(cursor: ConfigCursor) -> Hook:
+    command = cursor.at("command").texts()
     if not command:
-        place.fault("has no command")
+        cursor.fault("has no command")
     return Hook(
         command=command,
-        user=place.at("user").text(),
-        privileged=place.at("privileged").flag(),
-        working_dir=place.at("working_dir").text(),
-        environment=environment(place.at("environment")),
+        user=cursor.at("user").text(),
+        privileged=cursor.at("privileged").flag(),
+        working_dir=cursor.at("working_dir").text(),
+        environment=environment(cursor.at("environment")),
     )
 
 
-def environment(place: ConfigCursor) -> tuple[EnvVar, ...]:
+def environment(cursor: ConfigCursor) -> tuple[EnvVar, ...]:
     """Return the variables of an `environment`; null removes one that the image sets."""
-    if isinstance(place.value, list):
-        pairs = (text.partition("=") for text in place.texts())
+    if isinstance(cursor.value, list):
+        pairs = (text.partition("=") for text in cursor.texts())
         values = {name: value if equals else None for name, equals, value in pairs}
     else:
-        values = {name: entry.text() if entry.is_given else None for name, entry in place.entries()}
-    place.mark()
+        values = {
+            name: entry.text() if entry.is_given else None for name, entry in cursor.entries()
+        }
+    cursor.mark()
     return tuple(EnvVar(name, value) for name, value in sorted(values.items()))

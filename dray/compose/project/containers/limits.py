@@ -41,68 +41,68 @@ _LIMIT_KEYS: Final = frozenset(
         "ulimits",
     }
 )
-_RESERVING_KEYS: Final = frozenset({"gpus", "mem_reservation", "pids_limit"})
-_GPU: Final = "gpu"
+_RESERVATION_KEYS: Final = frozenset({"gpus", "mem_reservation", "pids_limit"})
+_GPU_CAPABILITY: Final = "gpu"
 _MICROSECONDS_PER_S: Final = 1_000_000
 
 
 def limits(service: ConfigCursor) -> ResourceLimits:
     """Return a container's limits; `deploy.resources.limits` wins over the legacy keys."""
-    newer = service.at("deploy", "resources", "limits")
-    cpus = newer.at("cpus").maybe_cpus()
-    memory = newer.at("memory").maybe_size()
-    pids = newer.at("pids").maybe_integer()
+    deploy_limits = service.at("deploy", "resources", "limits")
+    cpus = deploy_limits.at("cpus").maybe_cpus()
+    memory = deploy_limits.at("memory").maybe_size()
+    pids = deploy_limits.at("pids").maybe_integer()
     if not service.has_any(_LIMIT_KEYS):
         return ResourceLimits(
             cpu_millis=cpus or None, memory_bytes=memory or None, pids=pids or None
         )
-    cpus_older = service.at("cpus").maybe_cpus()
-    memory_older = service.at("mem_limit").maybe_size()
-    pids_older = service.at("pids_limit").maybe_integer()
+    legacy_cpus = service.at("cpus").maybe_cpus()
+    legacy_memory = service.at("mem_limit").maybe_size()
+    legacy_pids = service.at("pids_limit").maybe_integer()
     return ResourceLimits(
         # Zero means no limit, as for Docker.
-        cpu_millis=(cpus if cpus is not None else cpus_older) or None,
-        memory_bytes=(memory if memory is not None else memory_older) or None,
-        pids=(pids if pids is not None else pids_older) or None,
+        cpu_millis=(cpus if cpus is not None else legacy_cpus) or None,
+        memory_bytes=(memory if memory is not None else legacy_memory) or None,
+        pids=(pids if pids is not None else legacy_pids) or None,
         memory_swap_bytes=service.at("memswap_limit").maybe_size(),
-        memory_swappiness=_bounded_integer(service.at("mem_swappiness"), 0, 100),
+        memory_swappiness=_parse_bounded_integer(service.at("mem_swappiness"), 0, 100),
         cpu_shares=service.at("cpu_shares").maybe_integer(),
-        cpu_period_us=_microseconds(service.at("cpu_period")),
-        cpu_quota_us=_microseconds(service.at("cpu_quota")),
-        cpu_rt_period_us=_microseconds(service.at("cpu_rt_period")),
-        cpu_rt_runtime_us=_microseconds(service.at("cpu_rt_runtime")),
+        cpu_period_us=_parse_microseconds(service.at("cpu_period")),
+        cpu_quota_us=_parse_microseconds(service.at("cpu_quota")),
+        cpu_rt_period_us=_parse_microseconds(service.at("cpu_rt_period")),
+        cpu_rt_runtime_us=_parse_microseconds(service.at("cpu_rt_runtime")),
         cpuset=service.at("cpuset").text(),
         shm_size_bytes=service.at("shm_size").maybe_size(),
         oom_kill_disable=service.at("oom_kill_disable").flag(),
-        oom_score_adj=_bounded_integer(service.at("oom_score_adj"), -1000, 1000),
+        oom_score_adj=_parse_bounded_integer(service.at("oom_score_adj"), -1000, 1000),
         blkio=_convert_blkio(service.at("blkio_config")),
         ulimits=_convert_ulimits(service.at("ulimits")),
         storage_opt=service.at("storage_opt").pairs(),
     )
 
 
-def _bounded_integer(place: ConfigCursor, low: int, high: int) -> int | None:
-    value = place.maybe_integer()
+def _parse_bounded_integer(cursor: ConfigCursor, low: int, high: int) -> int | None:
+    value = cursor.maybe_integer()
     if value is not None and not low <= value <= high:
-        place.fault(f"{value} is outside {low} to {high}")
+        cursor.fault(f"{value} is outside {low} to {high}")
         return None
     return value
 
 
-def _microseconds(place: ConfigCursor) -> int | None:
+def _parse_microseconds(cursor: ConfigCursor) -> int | None:
     """Return microseconds of a number, or of a duration such as `1400us`."""
-    text = place.text()
-    if not place.is_given:
+    text = cursor.text()
+    if not cursor.is_given:
         return None
     if text.lstrip("+-").isdecimal():
-        return place.maybe_integer()
-    duration_s = place.maybe_duration()
+        return cursor.maybe_integer()
+    duration_s = cursor.maybe_duration()
     return None if duration_s is None else int(Decimal(str(duration_s)) * _MICROSECONDS_PER_S)
 
 
-def _convert_ulimits(place: ConfigCursor) -> tuple[Ulimit, ...]:
+def _convert_ulimits(cursor: ConfigCursor) -> tuple[Ulimit, ...]:
     result: list[Ulimit] = []
-    for name, entry in place.entries():
+    for name, entry in cursor.entries():
         if isinstance(entry.value, dict):
             soft, hard = entry.at("soft").whole(), entry.at("hard").whole()
         else:
@@ -113,23 +113,23 @@ def _convert_ulimits(place: ConfigCursor) -> tuple[Ulimit, ...]:
     return tuple(result)
 
 
-def _convert_blkio(place: ConfigCursor) -> BlkioLimits | None:
-    if not place.is_given:
+def _convert_blkio(cursor: ConfigCursor) -> BlkioLimits | None:
+    if not cursor.is_given:
         return None
     return BlkioLimits(
-        weight=place.at("weight").whole(),
-        weight_device=_convert_device_rates(place.at("weight_device"), "weight"),
-        read_bps=_convert_device_rates(place.at("device_read_bps"), "rate"),
-        read_iops=_convert_device_rates(place.at("device_read_iops"), "rate"),
-        write_bps=_convert_device_rates(place.at("device_write_bps"), "rate"),
-        write_iops=_convert_device_rates(place.at("device_write_iops"), "rate"),
+        weight=cursor.at("weight").whole(),
+        weight_device=_convert_device_rates(cursor.at("weight_device"), "weight"),
+        read_bps=_convert_device_rates(cursor.at("device_read_bps"), "rate"),
+        read_iops=_convert_device_rates(cursor.at("device_read_iops"), "rate"),
+        write_bps=_convert_device_rates(cursor.at("device_write_bps"), "rate"),
+        write_iops=_convert_device_rates(cursor.at("device_write_iops"), "rate"),
     )
 
 
-def _convert_device_rates(place: ConfigCursor, key: str) -> tuple[BlkioDeviceRate, ...]:
+def _convert_device_rates(cursor: ConfigCursor, key: str) -> tuple[BlkioDeviceRate, ...]:
     """Return rates by device; Docker Compose prints these keys with a capital letter."""
     result: list[BlkioDeviceRate] = []
-    for item in place.items():
+    for item in cursor.items():
         path = item.at("path").text() or item.at("Path").text()
         lower, upper = item.at(key), item.at(key.capitalize())
         rate = lower if lower.is_given else upper
@@ -137,85 +137,89 @@ def _convert_device_rates(place: ConfigCursor, key: str) -> tuple[BlkioDeviceRat
     return tuple(result)
 
 
-def devices(place: ConfigCursor) -> tuple[DeviceMapping, ...]:
+def devices(cursor: ConfigCursor) -> tuple[DeviceMapping, ...]:
     """Return devices of the node inside the container."""
-    return tuple(_convert_device(item) for item in place.items())
+    return tuple(_convert_device(item) for item in cursor.items())
 
 
-def _convert_device(place: ConfigCursor) -> DeviceMapping:
-    source = place.at("source").text()
-    permissions = place.at("permissions").text() or "rwm"
+def _convert_device(cursor: ConfigCursor) -> DeviceMapping:
+    source = cursor.at("source").text()
+    permissions = cursor.at("permissions").text() or "rwm"
     if set(permissions) - set("rwm"):
-        place.at("permissions").fault(f"{permissions!r} contains letters other than r, w and m")
-    return DeviceMapping(source, place.at("target").text() or source, permissions)
+        cursor.at("permissions").fault(f"{permissions!r} contains letters other than r, w and m")
+    return DeviceMapping(source, cursor.at("target").text() or source, permissions)
 
 
 def reservations(service: ConfigCursor) -> ResourceReservations:
     """Return the reservations of one replica, without those from `x-dray`."""
     reserved = service.at("deploy", "resources", "reservations")
-    if not reserved.is_given and not service.has_any(_RESERVING_KEYS):
+    if not reserved.is_given and not service.has_any(_RESERVATION_KEYS):
         pids_limit = service.at("deploy", "resources", "limits", "pids").maybe_integer()
         return ResourceReservations(pids=max(pids_limit or 0, 0))
     memory = reserved.at("memory").maybe_size()
-    memory_older = service.at("mem_reservation").maybe_size()
+    legacy_memory = service.at("mem_reservation").maybe_size()
     pids = service.at("deploy", "resources", "limits", "pids").maybe_integer()
     requests = [
-        *(_device_request(item, is_gpu=True) for item in service.at("gpus").items()),
-        *(_device_request(item) for item in reserved.at("devices").items()),
+        *(_convert_device_request(item, is_gpu=True) for item in service.at("gpus").items()),
+        *(_convert_device_request(item) for item in reserved.at("devices").items()),
     ]
     return ResourceReservations(
         cpu_millis=reserved.at("cpus").maybe_cpus() or 0,
-        memory_bytes=(memory if memory is not None else memory_older) or 0,
+        memory_bytes=(memory if memory is not None else legacy_memory) or 0,
         pids=max(pids or service.at("pids_limit").maybe_integer() or 0, 0),
-        gpu=_gpu_request([request for request in requests if _GPU in request.capabilities]),
-        generic=_generic_resources(reserved.at("generic_resources")),
+        gpu=_sum_gpu_requests(
+            [request for request in requests if _GPU_CAPABILITY in request.capabilities]
+        ),
+        generic=_convert_generic_resources(reserved.at("generic_resources")),
         devices=tuple(requests),
     )
 
 
-def _device_request(place: ConfigCursor, *, is_gpu: bool = False) -> DeviceRequest:
-    ids = place.at("device_ids").texts()
-    capabilities = place.at("capabilities").texts()
-    if is_gpu and _GPU not in capabilities:
-        capabilities = (_GPU, *capabilities)
+def _convert_device_request(cursor: ConfigCursor, *, is_gpu: bool = False) -> DeviceRequest:
+    ids = cursor.at("device_ids").texts()
+    capabilities = cursor.at("capabilities").texts()
+    if is_gpu and _GPU_CAPABILITY not in capabilities:
+        capabilities = (_GPU_CAPABILITY, *capabilities)
     if not capabilities:
-        place.fault("has no capability", "add capabilities: [gpu]")
-    count = _device_count(place.at("count"), has_ids=bool(ids))
-    if ids and _GPU in capabilities:  # nodes have different ones: their number is what counts
+        cursor.fault("has no capability", "add capabilities: [gpu]")
+    count = _parse_device_count(cursor.at("count"), has_ids=bool(ids))
+    if (
+        ids and _GPU_CAPABILITY in capabilities
+    ):  # nodes have different ones: their number is what counts
         count, ids = len(ids), ()
     return DeviceRequest(
-        driver=place.at("driver").text(),
+        driver=cursor.at("driver").text(),
         count=count,
         device_ids=ids,
         capabilities=capabilities,
-        options=place.at("options").pairs(),
+        options=cursor.at("options").pairs(),
     )
 
 
-def _device_count(place: ConfigCursor, *, has_ids: bool) -> int:
+def _parse_device_count(cursor: ConfigCursor, *, has_ids: bool) -> int:
     """Return how many devices; -1 is all of them."""
-    count = -1 if place.text() == "all" else place.maybe_integer()
+    count = -1 if cursor.text() == "all" else cursor.maybe_integer()
     if has_ids:
         if count is not None and count > 0:
-            place.fault("count and device_ids cannot be combined", "keep one of them")
+            cursor.fault("count and device_ids cannot be combined", "keep one of them")
         return 0
     if count is None:
         return -1  # the specification: without a number, all of them
     if count < 1 and count != -1:
-        place.fault(f"{count} is not a number of devices", "write 1 or more, or all")
+        cursor.fault(f"{count} is not a number of devices", "write 1 or more, or all")
         return 1
     return count
 
 
-def _gpu_request(requests: list[DeviceRequest]) -> GpuRequest | None:
+def _sum_gpu_requests(requests: list[DeviceRequest]) -> GpuRequest | None:
     """Return how many GPUs placement counts; "all" is one."""
     counts = [len(request.device_ids) or max(request.count, 1) for request in requests]
     return GpuRequest(count=sum(counts)) if counts else None
 
 
-def _generic_resources(place: ConfigCursor) -> tuple[GenericResource, ...]:
+def _convert_generic_resources(cursor: ConfigCursor) -> tuple[GenericResource, ...]:
     result: dict[str, int] = {}
-    for item in place.items():
+    for item in cursor.items():
         spec = item.at("discrete_resource_spec")
         kind, quantity = spec.at("kind").text(), spec.at("value").whole()
         if not kind:

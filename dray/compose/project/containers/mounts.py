@@ -17,21 +17,21 @@ from dray.model import (
 
 __all__ = ["file_mounts", "mounts"]
 
-_KINDS: Final = {kind.name.lower(): kind for kind in MountKind}
-_OPTION_KEYS: Final = ("bind", "volume", "tmpfs", "image")
+_MOUNT_KINDS_BY_NAME: Final = {kind.name.lower(): kind for kind in MountKind}
+_MOUNT_OPTION_KEYS: Final = ("bind", "volume", "tmpfs", "image")
 _FILE_MODE_MAX: Final = 0o7777
 
 
 def mounts(service: ConfigCursor) -> tuple[Mount, ...]:
     """Return `volumes`, then `tmpfs`, in the file's order."""
-    listed = [_convert_mount(item) for item in service.at("volumes").items()]
-    temporary = [_parse_tmpfs(item) for item in _tmpfs_items(service.at("tmpfs"))]
-    result = (*(mount for mount in listed if mount is not None), *temporary)
-    _check_targets(service, result)
+    volume_mounts = [_convert_mount(item) for item in service.at("volumes").items()]
+    tmpfs_mounts = [_parse_tmpfs(item) for item in _tmpfs_items(service.at("tmpfs"))]
+    result = (*(mount for mount in volume_mounts if mount is not None), *tmpfs_mounts)
+    _check_duplicate_targets(service, result)
     return result
 
 
-def _check_targets(service: ConfigCursor, all_mounts: tuple[Mount, ...]) -> None:
+def _check_duplicate_targets(service: ConfigCursor, all_mounts: tuple[Mount, ...]) -> None:
     seen: set[str] = set()
     for mount in all_mounts:
         target = posixpath.normpath(mount.target) if mount.target else ""
@@ -40,135 +40,135 @@ def _check_targets(service: ConfigCursor, all_mounts: tuple[Mount, ...]) -> None
         seen.add(target)
 
 
-def _convert_mount(place: ConfigCursor) -> Mount | None:
-    text = place.at("type").text()
-    kind = _KINDS.get(text)
+def _convert_mount(cursor: ConfigCursor) -> Mount | None:
+    text = cursor.at("type").text()
+    kind = _MOUNT_KINDS_BY_NAME.get(text)
     if kind is None:
-        place.at("type").fault(
+        cursor.at("type").fault(
             f"{text!r} is not a type of mount", "write volume, bind, tmpfs or image"
         )
-        place.mark()
+        cursor.mark()
         return None
-    target = place.at("target")
+    target = cursor.at("target")
     if not target.text().startswith("/"):
         is_drive = target.text()[1:3] == ":/"
         hint = "a one-letter volume name is read as a Windows drive, as in Compose: rename it"
         target.fault(f"{target.text()!r} is not an absolute path", hint if is_drive else "")
-    for key in _OPTION_KEYS:
-        options = place.at(key)
+    for key in _MOUNT_OPTION_KEYS:
+        options = cursor.at(key)
         if options.value and key != text and not (key == "volume" and text == "cluster"):
-            _ignore_foreign_options(options, text)
-    source = place.at("source").text()
+            _ignore_options_of_other_type(options, text)
+    source = cursor.at("source").text()
     if not source and kind in (MountKind.BIND, MountKind.IMAGE):
-        place.fault(f"a {text} mount needs a source", "add `source:`")
+        cursor.fault(f"a {text} mount needs a source", "add `source:`")
     if source and kind is MountKind.TMPFS:
-        place.at("source").fault("a tmpfs mount takes no source")
-    bind = _bind_options(place.at("bind")) if kind is MountKind.BIND else None
-    if kind is MountKind.VOLUME and source and place.at("bind", "selinux").value:
+        cursor.at("source").fault("a tmpfs mount takes no source")
+    bind = _convert_bind_options(cursor.at("bind")) if kind is MountKind.BIND else None
+    if kind is MountKind.VOLUME and source and cursor.at("bind", "selinux").value:
         # `name:/path:Z`: Docker labels the volume's files as it does those of a directory.
-        bind = BindOptions(selinux=_selinux_label(place.at("bind")))
+        bind = BindOptions(selinux=_parse_selinux_label(cursor.at("bind")))
     return Mount(
         kind=kind,
         source=source,
         target=target.text(),
-        read_only=place.at("read_only").flag(),
-        consistency=place.at("consistency").text(),
+        read_only=cursor.at("read_only").flag(),
+        consistency=cursor.at("consistency").text(),
         bind=bind,
-        volume=_volume_options(place.at("volume"))
+        volume=_convert_volume_options(cursor.at("volume"))
         if kind in (MountKind.VOLUME, MountKind.CLUSTER)
         else None,
-        tmpfs=_tmpfs_options(place.at("tmpfs")) if kind is MountKind.TMPFS else None,
-        image_subpath=place.at("image", "subpath").text() if kind is MountKind.IMAGE else "",
+        tmpfs=_convert_tmpfs_options(cursor.at("tmpfs")) if kind is MountKind.TMPFS else None,
+        image_subpath=cursor.at("image", "subpath").text() if kind is MountKind.IMAGE else "",
     )
 
 
-def _ignore_foreign_options(place: ConfigCursor, kind: str) -> None:
+def _ignore_options_of_other_type(cursor: ConfigCursor, kind: str) -> None:
     """Note options that another kind of mount has. `:z` and `:Z` are for named volumes, too."""
-    keys = [key for key, option in place.entries() if option.value not in (None, "", False)]
-    if place.name == "bind" and kind == "volume":
+    keys = [key for key, option in cursor.entries() if option.value not in (None, "", False)]
+    if cursor.name == "bind" and kind == "volume":
         keys = [key for key in keys if key not in ("selinux", "create_host_path")]
     if keys:
-        place.at(keys[0]).ignore(f"this option is for {place.name} mounts")
-    place.mark()
+        cursor.at(keys[0]).ignore(f"this option is for {cursor.name} mounts")
+    cursor.mark()
 
 
-def _selinux_label(place: ConfigCursor) -> str:
-    text = place.at("selinux").text()
+def _parse_selinux_label(cursor: ConfigCursor) -> str:
+    text = cursor.at("selinux").text()
     if text not in ("", "z", "Z"):
-        place.at("selinux").fault(f"{text!r} is not an SELinux label", "write z or Z")
+        cursor.at("selinux").fault(f"{text!r} is not an SELinux label", "write z or Z")
     return text
 
 
-def _bind_options(place: ConfigCursor) -> BindOptions:
+def _convert_bind_options(cursor: ConfigCursor) -> BindOptions:
     return BindOptions(
-        propagation=place.at("propagation").text(),
-        create_host_path=place.at("create_host_path").flag(default=True),
-        selinux=_selinux_label(place),
-        recursive=place.at("recursive").text(),
+        propagation=cursor.at("propagation").text(),
+        create_host_path=cursor.at("create_host_path").flag(default=True),
+        selinux=_parse_selinux_label(cursor),
+        recursive=cursor.at("recursive").text(),
     )
 
 
-def _volume_options(place: ConfigCursor) -> VolumeOptions | None:
-    if not place.value:
+def _convert_volume_options(cursor: ConfigCursor) -> VolumeOptions | None:
+    if not cursor.value:
         return None
     return VolumeOptions(
-        nocopy=place.at("nocopy").flag(),
-        subpath=place.at("subpath").text(),
-        labels=place.at("labels").pairs(),
+        nocopy=cursor.at("nocopy").flag(),
+        subpath=cursor.at("subpath").text(),
+        labels=cursor.at("labels").pairs(),
     )
 
 
-def _tmpfs_options(place: ConfigCursor) -> TmpfsOptions | None:
-    if not place.value:
+def _convert_tmpfs_options(cursor: ConfigCursor) -> TmpfsOptions | None:
+    if not cursor.value:
         return None
     return TmpfsOptions(
-        size_bytes=place.at("size").maybe_size(), mode=_parse_file_mode(place.at("mode"))
+        size_bytes=cursor.at("size").maybe_size(), mode=_parse_file_mode(cursor.at("mode"))
     )
 
 
-def _tmpfs_items(place: ConfigCursor) -> list[ConfigCursor]:
-    return [place] if isinstance(place.value, str) else place.items()
+def _tmpfs_items(cursor: ConfigCursor) -> list[ConfigCursor]:
+    return [cursor] if isinstance(cursor.value, str) else cursor.items()
 
 
-def _parse_tmpfs(place: ConfigCursor) -> Mount:
+def _parse_tmpfs(cursor: ConfigCursor) -> Mount:
     """Return the mount of `/run` or `/run:size=64m,mode=1770`."""
-    target, _, options = place.text().partition(":")
+    target, _, options = cursor.text().partition(":")
     if not target.startswith("/"):
-        place.fault(f"{target!r} is not an absolute path")
+        cursor.fault(f"{target!r} is not an absolute path")
     words = tuple(word for word in options.split(",") if word)
     tmpfs = TmpfsOptions(options=words) if words else None
     return Mount(MountKind.TMPFS, "", target, tmpfs=tmpfs)
 
 
-def _parse_file_mode(place: ConfigCursor) -> int | None:
+def _parse_file_mode(cursor: ConfigCursor) -> int | None:
     """Return permissions: text is octal, as Docker Compose prints them; a number is itself."""
-    if not place.is_given:
+    if not cursor.is_given:
         return None
-    value = place.value
-    place.mark()
+    value = cursor.value
+    cursor.mark()
     if isinstance(value, str):
         digits = value.removeprefix("0o")
         mode = int(digits, 8) if digits and not set(digits) - set("01234567") else -1
     else:
-        mode = place.whole(-1)
+        mode = cursor.whole(-1)
     if not 0 <= mode <= _FILE_MODE_MAX:
-        place.fault(f"{value!r} is not a file mode", 'write it as "0440"')
+        cursor.fault(f"{value!r} is not a file mode", 'write it as "0440"')
         return None
     return mode
 
 
-def file_mounts(place: ConfigCursor, folder: str) -> tuple[FileMount, ...]:
-    """Return configs or secrets as files; a target without a directory is placed in `folder`."""
-    return tuple(_file_mount(item, folder) for item in place.items())
+def file_mounts(cursor: ConfigCursor, directory: str) -> tuple[FileMount, ...]:
+    """Return configs or secrets as files; a target without a directory is placed in `directory`."""
+    return tuple(_convert_file_mount(item, directory) for item in cursor.items())
 
 
-def _file_mount(place: ConfigCursor, directory: str) -> FileMount:
-    source = place.at("source").text()
-    mode = _parse_file_mode(place.at("mode"))
+def _convert_file_mount(cursor: ConfigCursor, directory: str) -> FileMount:
+    source = cursor.at("source").text()
+    mode = _parse_file_mode(cursor.at("mode"))
     return FileMount(
         source=source,
-        target=posixpath.join(directory, place.at("target").text() or source),
-        uid=place.at("uid").text(),
-        gid=place.at("gid").text(),
+        target=posixpath.join(directory, cursor.at("target").text() or source),
+        uid=cursor.at("uid").text(),
+        gid=cursor.at("gid").text(),
         mode=0o444 if mode is None else mode,
     )

@@ -19,7 +19,7 @@ def with_placeholders(project: ProjectSpec) -> ProjectSpec:
     configs = {config.key for config in project.configs if config.template_driver}
     secrets = {secret.key for secret in project.secrets if secret.template_driver}
 
-    def marked(service: ServiceSpec) -> ServiceSpec:
+    def with_flag(service: ServiceSpec) -> ServiceSpec:
         container = service.task.container
         mounted = [
             volumes[mount.source]
@@ -33,4 +33,4 @@ def with_placeholders(project: ProjectSpec) -> ProjectSpec:
         container = replace(container, placeholders=True)
         return replace(service, task=replace(service.task, container=container))
 
-    return replace(project, services=tuple(map(marked, project.services)))
+    return replace(project, services=tuple(map(with_flag, project.services)))

@@ -15,35 +15,35 @@ from dray.model import Autoscale, PrometheusTarget, QueueTarget, ServiceExtensio
 __all__ = ["LABEL", "autoscale", "autoscale_by_labels"]
 
 LABEL: Final = "swarm.autoscaler"
-_CPU_PERCENT: Final = 77  # with the tolerance of 10 %: more from 85 % on
+_SWARM_AUTOSCALER_CPU_PERCENT: Final = 77  # with the tolerance of 10 %: more from 85 % on
 _REPLICAS_MAX: Final = 1_000_000
 
 
-def autoscale(place: ConfigCursor) -> Autoscale | None:
+def autoscale(cursor: ConfigCursor) -> Autoscale | None:
     """Convert `x-dray.autoscale`, which is already validated; None if it is absent."""
-    if not place.is_given:
+    if not cursor.is_given:
         return None
-    prometheus, queue = place.at("prometheus"), place.at("queue")
+    prometheus, queue = cursor.at("prometheus"), cursor.at("queue")
     return Autoscale(
-        place.at("min").whole(),
-        place.at("max").whole(),
-        place.at("cpu_percent").whole(),
-        place.at("memory_percent").whole(),
-        place.at("connections").whole(),
-        _prometheus_target(prometheus) if prometheus.is_given else None,
-        _queue_target(queue) if queue.is_given else None,
-        place.at("requests").whole(),
+        cursor.at("min").whole(),
+        cursor.at("max").whole(),
+        cursor.at("cpu_percent").whole(),
+        cursor.at("memory_percent").whole(),
+        cursor.at("connections").whole(),
+        _convert_prometheus_target(prometheus) if prometheus.is_given else None,
+        _convert_queue_target(queue) if queue.is_given else None,
+        cursor.at("requests").whole(),
     )
 
 
-def _prometheus_target(place: ConfigCursor) -> PrometheusTarget:
+def _convert_prometheus_target(cursor: ConfigCursor) -> PrometheusTarget:
     return PrometheusTarget(
-        place.at("url").text(), place.at("query").text(), place.at("target").ratio()
+        cursor.at("url").text(), cursor.at("query").text(), cursor.at("target").ratio()
     )
 
 
-def _queue_target(place: ConfigCursor) -> QueueTarget:
-    return QueueTarget(place.at("command").text(), place.at("target").ratio())
+def _convert_queue_target(cursor: ConfigCursor) -> QueueTarget:
+    return QueueTarget(cursor.at("command").text(), cursor.at("target").ratio())
 
 
 def autoscale_by_labels(service: ConfigCursor, extensions: ServiceExtensions) -> Autoscale | None:
@@ -61,7 +61,7 @@ def autoscale_by_labels(service: ConfigCursor, extensions: ServiceExtensions) ->
         label.ignore(f"there would be no upper limit; add the label {LABEL}.maximum")
         return None
     low = min(max(1, low or 1), high)  # that program cannot scale up from 0
-    return Autoscale(low, high, _CPU_PERCENT)
+    return Autoscale(low, high, _SWARM_AUTOSCALER_CPU_PERCENT)
 
 
 def _parse_replica_label(label: ConfigCursor) -> int | None:

@@ -9,7 +9,7 @@ from dray.model import Canary
 
 __all__ = ["canary"]
 
-_DEFAULT_STEPS: Final = (5, 25, 50)
+_DEFAULT_STEP_PERCENTS: Final = (5, 25, 50)
 
 
 def canary(x_dray: ConfigCursor) -> Canary | None:
@@ -21,7 +21,7 @@ def canary(x_dray: ConfigCursor) -> Canary | None:
         return Canary()
     if not settings.is_given:
         return None
-    default = Canary(_DEFAULT_STEPS)
+    default = Canary(_DEFAULT_STEP_PERCENTS)
     steps = tuple(item.whole() for item in settings.at("steps").items())
     if settings.at("steps").is_given and not steps:
         settings.at("steps").problem("is empty", "write [5, 25, 50], or blue_green: true instead")

@@ -18,21 +18,21 @@ from dray.units import parse_duration
 
 __all__ = ["Timing", "schedule_problem", "timing_from_labels", "timing_from_x_dray"]
 
-_MONTHS: Final = (
+_MONTH_NAMES: Final = (
     *("jan", "feb", "mar", "apr", "may", "jun"),
     *("jul", "aug", "sep", "oct", "nov", "dec"),
 )
-_MONTH_DAYS: Final = (31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)
-_DAYS: Final = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
+_DAYS_PER_MONTH_MAX: Final = (31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)
+_WEEKDAY_NAMES: Final = ("sun", "mon", "tue", "wed", "thu", "fri", "sat")
 _CRON_FIELDS: Final = (
     ("second", 0, 59, ()),
     ("minute", 0, 59, ()),
     ("hour", 0, 23, ()),
     ("day of month", 1, 31, ()),
-    ("month", 1, 12, _MONTHS),
-    ("day of week", 0, 7, _DAYS),
+    ("month", 1, 12, _MONTH_NAMES),
+    ("day of week", 0, 7, _WEEKDAY_NAMES),
 )
-_CRON_NAMES: Final = {
+_CRON_SHORTHANDS: Final = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
     "@monthly": "0 0 1 * *",
@@ -41,14 +41,14 @@ _CRON_NAMES: Final = {
     "@midnight": "0 0 * * *",
     "@hourly": "0 * * * *",
 }
-_LENGTH_MAX: Final = 256
-_EVERY: Final = "@every "
-_ZONE: Final = re.compile(r"[A-Za-z][A-Za-z0-9_+-]*(/[A-Za-z0-9_+-]+){0,2}")
-_ZONE_IN_FRONT: Final = re.compile(r"(?:CRON_)?TZ=(\S+)\s+(.*)")
-_HINT: Final = "write minute hour day month weekday, as in 30 4 * * mon-fri"
-_LABEL: Final = "swarm.cronjob."
-_TRUE: Final = frozenset({"1", "t", "T", "TRUE", "true", "True"})  # as Go's ParseBool
-_FALSE: Final = frozenset({"0", "f", "F", "FALSE", "false", "False"})
+_SCHEDULE_LENGTH_MAX: Final = 256
+_INTERVAL_PREFIX: Final = "@every "
+_TIME_ZONE_PATTERN: Final = re.compile(r"[A-Za-z][A-Za-z0-9_+-]*(/[A-Za-z0-9_+-]+){0,2}")
+_TIME_ZONE_PREFIX_PATTERN: Final = re.compile(r"(?:CRON_)?TZ=(\S+)\s+(.*)")
+_CRON_SYNTAX_HINT: Final = "write minute hour day month weekday, as in 30 4 * * mon-fri"
+_CRONJOB_LABEL_PREFIX: Final = "swarm.cronjob."
+_TRUE_STRINGS: Final = frozenset({"1", "t", "T", "TRUE", "true", "True"})  # as Go's ParseBool
+_FALSE_STRINGS: Final = frozenset({"0", "f", "F", "FALSE", "false", "False"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,107 +70,116 @@ class Timing:
     replicas: int | None = None
 
 
-def timing_from_x_dray(place: ConfigCursor) -> Timing:
+def timing_from_x_dray(cursor: ConfigCursor) -> Timing:
     """Convert `x-dray.schedule`, whose keys are already validated."""
-    if not place.is_given:
+    if not cursor.is_given:
         return Timing()
-    if isinstance(place.value, str):
-        schedule, timezone = _parse_schedule(place)
+    if isinstance(cursor.value, str):
+        schedule, timezone = _parse_schedule(cursor)
         return Timing(schedule, timezone)
-    schedule, timezone = _parse_schedule(place.at("cron"))
-    zone = place.at("timezone")
+    schedule, timezone = _parse_schedule(cursor.at("cron"))
+    zone = cursor.at("timezone")
     if zone.is_given:
         timezone = _parse_time_zone(zone, zone.text())
     return Timing(
         schedule,
         timezone,
-        Overlap[(place.at("overlap").text() or "skip").upper()],
-        MissedTicks[(place.at("missed").text() or "once").upper()],
+        Overlap[(cursor.at("overlap").text() or "skip").upper()],
+        MissedTicks[(cursor.at("missed").text() or "once").upper()],
     )
 
 
 def timing_from_labels(service: ConfigCursor) -> Timing:
     """Convert the swarm-cronjob labels in `deploy.labels`."""
-    place = service.at("deploy", "labels")
-    labels = dict(place.pairs()) if place.is_given else {}
-    if not _parse_bool_label(place, labels, "enable"):
+    cursor = service.at("deploy", "labels")
+    labels = dict(cursor.pairs()) if cursor.is_given else {}
+    if not _parse_bool_label(cursor, labels, "enable"):
         return Timing()
-    if not labels.get(f"{_LABEL}schedule"):
-        place.fault(f"{_LABEL}enable needs {_LABEL}schedule", "add it, as in 0 3 * * *")
+    if not labels.get(f"{_CRONJOB_LABEL_PREFIX}schedule"):
+        cursor.fault(
+            f"{_CRONJOB_LABEL_PREFIX}enable needs {_CRONJOB_LABEL_PREFIX}schedule",
+            "add it, as in 0 3 * * *",
+        )
         return Timing()
-    schedule, timezone = _parse_schedule(place.at(f"{_LABEL}schedule"))
-    is_skipped = _parse_bool_label(place, labels, "skip-running")
-    count = labels.get(f"{_LABEL}replicas", "1")
+    schedule, timezone = _parse_schedule(cursor.at(f"{_CRONJOB_LABEL_PREFIX}schedule"))
+    is_skipped = _parse_bool_label(cursor, labels, "skip-running")
+    count = labels.get(f"{_CRONJOB_LABEL_PREFIX}replicas", "1")
     if not (count.isascii() and count.isdecimal() and int(count[:9]) > 0):
-        place.at(f"{_LABEL}replicas").fault(f"{count!r} is not a number of replicas", "1 or more")
+        cursor.at(f"{_CRONJOB_LABEL_PREFIX}replicas").fault(
+            f"{count!r} is not a number of replicas", "1 or more"
+        )
         count = "1"
     overlap = Overlap.SKIP if is_skipped else Overlap.REPLACE
     return Timing(schedule, timezone, overlap, replicas=int(count))
 
 
-def _parse_bool_label(place: ConfigCursor, labels: dict[str, str], name: str) -> bool:
-    value = labels.get(f"{_LABEL}{name}", "false")
-    if value not in _TRUE | _FALSE:
-        place.at(f"{_LABEL}{name}").fault(f"{value!r} is neither true nor false")
-    return value in _TRUE
+def _parse_bool_label(cursor: ConfigCursor, labels: dict[str, str], name: str) -> bool:
+    value = labels.get(f"{_CRONJOB_LABEL_PREFIX}{name}", "false")
+    if value not in _TRUE_STRINGS | _FALSE_STRINGS:
+        cursor.at(f"{_CRONJOB_LABEL_PREFIX}{name}").fault(f"{value!r} is neither true nor false")
+    return value in _TRUE_STRINGS
 
 
-def _parse_schedule(place: ConfigCursor) -> tuple[str, str]:
+def _parse_schedule(cursor: ConfigCursor) -> tuple[str, str]:
     """Return the normal form of a schedule, and the time zone in front of it (empty: none)."""
-    text, timezone = place.text().strip(), ""
-    if (match := _ZONE_IN_FRONT.fullmatch(text)) is not None:
-        timezone, text = _parse_time_zone(place, match[1]), match[2]
-    text = _CRON_NAMES.get(text.lower(), text)
+    text, timezone = cursor.text().strip(), ""
+    if (match := _TIME_ZONE_PREFIX_PATTERN.fullmatch(text)) is not None:
+        timezone, text = _parse_time_zone(cursor, match[1]), match[2]
+    text = _CRON_SHORTHANDS.get(text.lower(), text)
     text = text if text.startswith("@") else " ".join(text.replace("?", "*").split())
     problem = schedule_problem(text)
     if problem:
-        place.problem(problem, _HINT)
-    elif text.startswith(_EVERY):
-        text = f"{_EVERY}{int(parse_duration(text.removeprefix(_EVERY).strip()))}s"
+        cursor.problem(problem, _CRON_SYNTAX_HINT)
+    elif text.startswith(_INTERVAL_PREFIX):
+        text = (
+            f"{_INTERVAL_PREFIX}{int(parse_duration(text.removeprefix(_INTERVAL_PREFIX).strip()))}s"
+        )
     return text, timezone
 
 
-def _parse_time_zone(place: ConfigCursor, name: str) -> str:
-    if name and _ZONE.fullmatch(name) is None:
-        place.problem(f"{name!r} is not a time zone", "write it as Europe/Berlin")
+def _parse_time_zone(cursor: ConfigCursor, name: str) -> str:
+    if name and _TIME_ZONE_PATTERN.fullmatch(name) is None:
+        cursor.problem(f"{name!r} is not a time zone", "write it as Europe/Berlin")
     return "" if name == "UTC" else name
 
 
 def schedule_problem(text: str) -> str:
     """Return why a schedule is invalid, or "" if it is valid."""
-    if len(text) > _LENGTH_MAX:
-        return f"has {len(text)} characters; the limit is {_LENGTH_MAX}"
+    if len(text) > _SCHEDULE_LENGTH_MAX:
+        return f"has {len(text)} characters; the limit is {_SCHEDULE_LENGTH_MAX}"
     if text == ONLY_BY_HAND:
         return ""
-    if text.startswith(_EVERY):
-        return _interval_problem(text.removeprefix(_EVERY).strip())
+    if text.startswith(_INTERVAL_PREFIX):
+        return _interval_problem(text.removeprefix(_INTERVAL_PREFIX).strip())
     fields = text.split()
     if len(fields) not in (len(_CRON_FIELDS) - 1, len(_CRON_FIELDS)):
         return f"{text!r} has {len(fields)} fields; cron has five, or six with seconds"
     for field, (name, low, high, names) in zip(reversed(fields), reversed(_CRON_FIELDS)):  # noqa: B905
         for part in field.split(","):
-            if not _is_cron_part(part, low, high, names):
+            if not _is_valid_cron_part(part, low, high, names):
                 return f"{part!r} is not a {name} ({low} to {high})"
     days, months = fields[-3], fields[-2]
-    first = min(_first_value(part, 1, ()) for part in days.split(","))
+    first = min(_first_cron_value(part, 1, ()) for part in days.split(","))
     is_by_weekday = not fields[-1].startswith("*")  # then either will do
-    if not is_by_weekday and not any(first <= _MONTH_DAYS[month - 1] for month in _months(months)):
+    if not is_by_weekday and not any(
+        first <= _DAYS_PER_MONTH_MAX[month - 1] for month in _expand_month_field(months)
+    ):
         return f"{months!r} has no day {first}"
     return ""
 
 
-def _first_value(part: str, low: int, names: tuple[str, ...]) -> int:
+def _first_cron_value(part: str, low: int, names: tuple[str, ...]) -> int:
     """Return the first number of a valid cron part."""
-    return _cron_value(part.partition("/")[0].partition("-")[0], low, names) or low
+    return _parse_cron_value(part.partition("/")[0].partition("-")[0], low, names) or low
 
 
-def _months(field: str) -> Iterator[int]:
+def _expand_month_field(field: str) -> Iterator[int]:
     """Yield the months of a valid cron field."""
     for part in field.split(","):
         span, _, step = part.partition("/")
-        first, last = _first_value(part, 1, _MONTHS), span.partition("-")[2]
+        first, last = _first_cron_value(part, 1, _MONTH_NAMES), span.partition("-")[2]
         is_open = span == "*" or (step and not last)
-        end = 12 if is_open else (_cron_value(last, 1, _MONTHS) or first)
+        end = 12 if is_open else (_parse_cron_value(last, 1, _MONTH_NAMES) or first)
         yield from range(first, end + 1, int(step or 1))
 
 
@@ -182,7 +191,7 @@ def _interval_problem(text: str) -> str:
     return "" if duration_s >= 1 else f"{text!r} is shorter than a second"
 
 
-def _is_cron_part(part: str, low: int, high: int, names: tuple[str, ...]) -> bool:
+def _is_valid_cron_part(part: str, low: int, high: int, names: tuple[str, ...]) -> bool:
     """Return whether a part is `*`, `5`, `mon` or `1-5`, with a step (`*/15`) or without."""
     span, slash, step = part.partition("/")
     if slash and not (_is_number(step) and 1 <= int(step) <= high):
@@ -190,12 +199,14 @@ def _is_cron_part(part: str, low: int, high: int, names: tuple[str, ...]) -> boo
     if span == "*":
         return True
     first, dash, last = span.partition("-")
-    ends = [_cron_value(first, low, names)] + ([_cron_value(last, low, names)] if dash else [])
+    ends = [_parse_cron_value(first, low, names)] + (
+        [_parse_cron_value(last, low, names)] if dash else []
+    )
     numbers = [end for end in ends if end is not None]
     return len(numbers) == len(ends) and low <= numbers[0] <= numbers[-1] <= high
 
 
-def _cron_value(text: str, low: int, names: tuple[str, ...]) -> int | None:
+def _parse_cron_value(text: str, low: int, names: tuple[str, ...]) -> int | None:
     if text.lower() in names:
         return names.index(text.lower()) + low
     return int(text) if _is_number(text) else None

@@ -16,16 +16,18 @@ from dray.compose.project.reader import Path
 
 __all__ = ["Rewritten", "rewrite_references"]
 
-_Service: TypeAlias = dict[str, Any]
+_ServiceConfig: TypeAlias = dict[str, Any]
 
-_CONTAINER: Final = "container:"
-_SHARING_KEYS: Final = ("network_mode", "ipc", "pid")
-_BRIDGE: Final = "bridge"
-_BRIDGES: Final = (_BRIDGE, "default")  # as a `network_mode`
-_BUILTIN_NETWORKS: Final = ("host", "none", _BRIDGE)  # the networks that every engine has
-_SOCKET: Final = "/var/run/docker.sock"
-_INHERITED_MAX: Final = 200_000  # services and mounts that `volumes_from` goes through, in all
-_REWRITTEN_KEYS: Final = frozenset({*_SHARING_KEYS, "volumes_from", "use_api_socket"})
+_CONTAINER_PREFIX: Final = "container:"
+_NAMESPACE_SHARING_KEYS: Final = ("network_mode", "ipc", "pid")
+_BRIDGE_NETWORK: Final = "bridge"
+_BRIDGE_NETWORK_MODES: Final = (_BRIDGE_NETWORK, "default")  # as a `network_mode`
+_BUILTIN_NETWORKS: Final = ("host", "none", _BRIDGE_NETWORK)  # the networks that every engine has
+_DOCKER_SOCKET_PATH: Final = "/var/run/docker.sock"
+_INHERITED_MOUNTS_MAX: Final = (
+    200_000  # services and mounts that `volumes_from` goes through, in all
+)
+_REWRITTEN_KEYS: Final = frozenset({*_NAMESPACE_SHARING_KEYS, "volumes_from", "use_api_socket"})
 
 
 @dataclass(slots=True)
@@ -49,25 +51,25 @@ def rewrite_references(config: Mapping[str, Any]) -> Rewritten:
     services = config.get("services")
     if not isinstance(services, dict):
         return result
-    stacks = _builtin_networks(config)
-    bridges = [key for key, name in stacks.items() if name == _BRIDGE]
+    builtin_networks = _builtin_networks(config)
+    bridges = [key for key, name in builtin_networks.items() if name == _BRIDGE_NETWORK]
     for key in bridges:
-        del stacks[key]
-    project = _Rewriter(str(config.get("name") or ""), services, stacks, result)
-    project.bridge = bridges[0] if bridges else _BRIDGE
-    concerned = _REWRITTEN_KEYS | {"networks"} if stacks else _REWRITTEN_KEYS
+        del builtin_networks[key]
+    rewriter = _ReferenceRewriter(str(config.get("name") or ""), services, builtin_networks, result)
+    rewriter.bridge = bridges[0] if bridges else _BRIDGE_NETWORK
+    rewritten_keys = _REWRITTEN_KEYS | {"networks"} if builtin_networks else _REWRITTEN_KEYS
     result.config["services"] = {
         name: service
-        if not isinstance(service, dict) or concerned.isdisjoint(service)
-        else project.service(name, service)
+        if not isinstance(service, dict) or rewritten_keys.isdisjoint(service)
+        else rewriter.service(name, service)
         for name, service in services.items()
     }
-    if project.has_bridge or bridges:
-        bridge_network = {"name": f"{project.name}_{_BRIDGE}"}
-        networks = {project.bridge: bridge_network, **_as_mapping(config.get("networks"))}
+    if rewriter.has_bridge or bridges:
+        bridge_network = {"name": f"{rewriter.name}_{_BRIDGE_NETWORK}"}
+        networks = {rewriter.bridge: bridge_network, **_as_mapping(config.get("networks"))}
         result.config["networks"] = networks | dict.fromkeys(bridges, bridge_network)
-    if project.joined:
-        result.config["networks"] = project.joined | _as_mapping(result.config.get("networks"))
+    if rewriter.joined:
+        result.config["networks"] = rewriter.joined | _as_mapping(result.config.get("networks"))
     return result
 
 
@@ -83,70 +85,77 @@ def _builtin_networks(config: Mapping[str, Any]) -> dict[str, str]:
     }
 
 
-class _Rewriter:
+class _ReferenceRewriter:
     """The services of a project while they are rewritten."""
 
     def __init__(
-        self, name: str, services: Mapping[str, Any], stacks: dict[str, str], result: Rewritten
+        self,
+        name: str,
+        services: Mapping[str, Any],
+        builtin_networks: dict[str, str],
+        result: Rewritten,
     ) -> None:
         self.name = name
-        self.bridge = _BRIDGE
+        self.bridge = _BRIDGE_NETWORK
         self.has_bridge = False
         self.joined: dict[str, dict[str, object]] = {}  # networks that only `network_mode` names
         networks = result.config.get("networks")
-        self._networks: dict[str, str] = {
+        self._network_keys_by_name: dict[str, str] = {
             str(network.get("name")): key
             for key, network in (networks.items() if isinstance(networks, dict) else ())
             if isinstance(network, dict)
         }
         self._services = services
-        self._stacks = stacks
+        self._builtin_networks_by_key = builtin_networks
         self._result = result
-        self._inherited = 0
-        self._containers: dict[str, str] = {}
+        self._inherited_mount_count = 0
+        self._services_by_container_name: dict[str, str] = {}
         for key, service in services.items():
             container_name = service.get("container_name") if isinstance(service, dict) else None
             # Without a name: what Docker Compose calls it, today and before version 2.
             for container in (
                 (container_name,) if container_name else (f"{name}-{key}-1", f"{name}_{key}_1")
             ):
-                self._containers.setdefault(str(container), key)
+                self._services_by_container_name.setdefault(str(container), key)
 
-    def service(self, name: str, told: _Service) -> _Service:
+    def service(self, name: str, original: _ServiceConfig) -> _ServiceConfig:
         """Return one service in terms of the others."""
-        service = dict(told)
-        for key in _SHARING_KEYS:
+        service = dict(original)
+        for key in _NAMESPACE_SHARING_KEYS:
             self._rewrite_container_mode(name, service, key)
-        if service.get("network_mode") in _BRIDGES:
+        if service.get("network_mode") in _BRIDGE_NETWORK_MODES:
             del service["network_mode"]
             service["networks"] = {self.bridge: None}
             self.has_bridge = True
-        elif (mode := service.get("network_mode")) and _is_network(mode):
+        elif (mode := service.get("network_mode")) and _is_network_name(mode):
             del service["network_mode"]
-            service["networks"] = {self._key_of(mode): None}
+            service["networks"] = {self._ensure_network_key(mode): None}
         self._rewrite_builtin_networks(name, service)
         if isinstance(service.get("volumes_from"), list):
             self._rewrite_volumes_from(name, service)
         if service.pop("use_api_socket", False) is True:
-            _add_mounts(service, [{"type": "bind", "source": _SOCKET, "target": _SOCKET}])
+            _add_mounts(
+                service,
+                [{"type": "bind", "source": _DOCKER_SOCKET_PATH, "target": _DOCKER_SOCKET_PATH}],
+            )
         return service
 
-    def _key_of(self, network: str) -> str:
+    def _ensure_network_key(self, network: str) -> str:
         """Return the key of a network, declaring it as external if the file does not have it."""
-        if network not in self._networks:
+        if network not in self._network_keys_by_name:
             key = network
-            while key in self._networks.values():
+            while key in self._network_keys_by_name.values():
                 key += "_"
             self.joined[key] = {"name": network, "external": True}
-            self._networks[network] = key
-        return self._networks[network]
+            self._network_keys_by_name[network] = key
+        return self._network_keys_by_name[network]
 
-    def _rewrite_container_mode(self, name: str, service: _Service, key: str) -> None:
+    def _rewrite_container_mode(self, name: str, service: _ServiceConfig, key: str) -> None:
         """Rewrite `container:NAME` to `service:NAME`, and depend on that service."""
         mode = service.get(key)
-        if not isinstance(mode, str) or not mode.startswith(_CONTAINER):
+        if not isinstance(mode, str) or not mode.startswith(_CONTAINER_PREFIX):
             return
-        other = self._containers.get(mode.removeprefix(_CONTAINER))
+        other = self._services_by_container_name.get(mode.removeprefix(_CONTAINER_PREFIX))
         if other is None:
             return  # the table of keys reports it
         if other == name:
@@ -163,24 +172,28 @@ class _Rewriter:
 
     def _depends_on(self, name: str, other: str) -> bool:
         """Return whether a service depends on another, directly or indirectly."""
-        seen, waiting = {name}, [name]
-        while waiting:
+        seen, pending = {name}, [name]
+        while pending:
             dependencies = _as_mapping(
-                _as_mapping(self._services.get(waiting.pop())).get("depends_on")
+                _as_mapping(self._services.get(pending.pop())).get("depends_on")
             )
-            waiting += [dependency for dependency in dependencies if dependency not in seen]
+            pending += [dependency for dependency in dependencies if dependency not in seen]
             seen.update(dependencies)
         return other in seen
 
-    def _rewrite_builtin_networks(self, name: str, service: _Service) -> None:
+    def _rewrite_builtin_networks(self, name: str, service: _ServiceConfig) -> None:
         """Rewrite an external network `host` or `none` to the matching `network_mode`."""
         networks = service.get("networks")
         if not isinstance(networks, dict):
             return
-        builtin = [key for key in networks if key in self._stacks]
+        builtin = [key for key in networks if key in self._builtin_networks_by_key]
         if not builtin:
             return
-        others = {key: value for key, value in networks.items() if key not in self._stacks}
+        others = {
+            key: value
+            for key, value in networks.items()
+            if key not in self._builtin_networks_by_key
+        }
         if others:
             service["networks"] = others
             self._result.ignored += [
@@ -192,22 +205,22 @@ class _Rewriter:
             ]
         else:
             del service["networks"]
-            service["network_mode"] = self._stacks[builtin[0]]
+            service["network_mode"] = self._builtin_networks_by_key[builtin[0]]
 
-    def _rewrite_volumes_from(self, name: str, service: _Service) -> None:
+    def _rewrite_volumes_from(self, name: str, service: _ServiceConfig) -> None:
         """Replace `volumes_from` with the mounts of those services."""
         for index, entry in enumerate(service.pop("volumes_from")):
             path = ("services", name, "volumes_from", index)
-            source, _, mode = str(entry).removeprefix(_CONTAINER).partition(":")
-            is_container = str(entry).startswith(_CONTAINER)
-            other = self._containers.get(source) if is_container else source
+            source, _, mode = str(entry).removeprefix(_CONTAINER_PREFIX).partition(":")
+            is_container = str(entry).startswith(_CONTAINER_PREFIX)
+            other = self._services_by_container_name.get(source) if is_container else source
             if other is None or other not in self._services or other == name:
                 message = "dray does not manage this container"
                 self._result.refused.append((path, message, "name a service of the file"))
                 continue
-            mounts = self._mounts(other, name)
-            if self._inherited > _INHERITED_MAX:
-                message = f"the project inherits more than {_INHERITED_MAX:,} mounts"
+            mounts = self._collect_inherited_mounts(other, name)
+            if self._inherited_mount_count > _INHERITED_MOUNTS_MAX:
+                message = f"the project inherits more than {_INHERITED_MOUNTS_MAX:,} mounts"
                 self._result.refused.append((path, message, "mount volumes by name"))
                 return
             if not mounts or not all(mount.get("source") for mount in mounts):
@@ -221,11 +234,11 @@ class _Rewriter:
                 [mount | {"read_only": True} if is_read_only else mount for mount in mounts],
             )
 
-    def _mounts(self, name: str, heir: str) -> list[dict[str, Any]]:
+    def _collect_inherited_mounts(self, name: str, inheritor: str) -> list[dict[str, Any]]:
         """Return the volumes and binds of a service, including those from its `volumes_from`."""
         result: dict[object, dict[str, Any]] = {}  # by target; the first one wins
-        seen, pending = {heir}, [(name, False)]
-        while pending and self._inherited <= _INHERITED_MAX:
+        seen, pending = {inheritor}, [(name, False)]
+        while pending and self._inherited_mount_count <= _INHERITED_MOUNTS_MAX:
             name, is_read_only = pending.pop()
             if name in seen:
                 continue
@@ -235,15 +248,15 @@ class _Rewriter:
                 _as_list(service.get("volumes")),
                 _as_list(service.get("volumes_from")),
             )
-            self._inherited += 1 + len(volumes) + len(sources)
+            self._inherited_mount_count += 1 + len(volumes) + len(sources)
             for mount in map(_as_mapping, volumes):
                 if mount.get("type") in ("bind", "volume"):
                     copy = mount | {"read_only": True} if is_read_only else dict(mount)
                     result.setdefault(mount.get("target"), copy)
             for entry in reversed(sources):
-                source, _, mode = str(entry).removeprefix(_CONTAINER).partition(":")
-                if str(entry).startswith(_CONTAINER):
-                    source = self._containers.get(source, "")
+                source, _, mode = str(entry).removeprefix(_CONTAINER_PREFIX).partition(":")
+                if str(entry).startswith(_CONTAINER_PREFIX):
+                    source = self._services_by_container_name.get(source, "")
                 pending.append((source, is_read_only or "ro" in mode.split(",")))
         return list(result.values())
 
@@ -258,12 +271,12 @@ def _as_list(value: object) -> list[Any]:
     return value if isinstance(value, list) else []
 
 
-def _is_network(mode: object) -> bool:
+def _is_network_name(mode: object) -> bool:
     """Return whether a `network_mode` is the name of a network."""
     return isinstance(mode, str) and ":" not in mode and mode not in _BUILTIN_NETWORKS
 
 
-def _add_mounts(service: _Service, mounts: list[dict[str, Any]]) -> None:
+def _add_mounts(service: _ServiceConfig, mounts: list[dict[str, Any]]) -> None:
     """Add mounts to a service, whose own ones win."""
     existing = _as_list(service.get("volumes"))
     taken = {mount.get("target") for mount in existing if isinstance(mount, dict)}

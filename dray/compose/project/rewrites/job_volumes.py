@@ -22,21 +22,25 @@ _SERVICE_PLACEHOLDER: Final = re.compile(r"{{\s*\.Service\.(Name|ID)\s*}}")
 
 def with_job_volumes(project: ProjectSpec) -> ProjectSpec:
     """Return a project in which volumes of one job are named after the job, not after its runs."""
-    users = Counter(source for service in project.services for source in mounted_volumes(service))
+    mount_counts = Counter(
+        source for service in project.services for source in mounted_volumes(service)
+    )
     jobs = {
         source: service.name
         for service in project.services
         if service.dray.schedule
         for source in mounted_volumes(service)
-        if users[source] == 1
+        if mount_counts[source] == 1
     }
 
-    def named(template: str, job: str) -> str:
+    def expand_name(template: str, job: str) -> str:
         values = {"Name": service_name(project.name, job), "ID": service_id(project.name, job)}
         return _SERVICE_PLACEHOLDER.sub(lambda match: values[match[1]], template)
 
     volumes = tuple(
-        replace(volume, name=named(volume.name, jobs[volume.key])) if volume.key in jobs else volume
+        replace(volume, name=expand_name(volume.name, jobs[volume.key]))
+        if volume.key in jobs
+        else volume
         for volume in project.volumes
     )
     return replace(project, volumes=volumes)

@@ -35,17 +35,17 @@ from dray.names import pre_start_name
 
 __all__ = ["with_pre_start_jobs"]
 
-_KEY: Final = "pre_start"
+_PRE_START_KEY: Final = "pre_start"
 
 
-def with_pre_start_jobs(place: ConfigCursor, service: ServiceSpec) -> tuple[ServiceSpec, ...]:
+def with_pre_start_jobs(cursor: ConfigCursor, service: ServiceSpec) -> tuple[ServiceSpec, ...]:
     """Return the jobs for a service's `pre_start` steps, followed by the service.
 
     Args:
-        place: The service in the file.
+        cursor: The service in the file.
         service: Its converted spec.
     """
-    steps = place.at(_KEY)
+    steps = cursor.at(_PRE_START_KEY)
     if steps.value and service.mode.kind in GLOBAL_KINDS and _has_writable_mount(service):
         steps.mark()
         hint = f"write it as a service with mode: global-job, which {service.name} depends on"
@@ -54,9 +54,9 @@ def with_pre_start_jobs(place: ConfigCursor, service: ServiceSpec) -> tuple[Serv
     jobs: list[ServiceSpec] = []
     for number, step in enumerate(steps.items(), start=1):
         step.at("per_replica").mark()
-        before = [replace(dependency, restart=False) for dependency in service.depends_on]
-        before += [_completion_dependency(job) for job in jobs]
-        jobs.append(_build_job(step, service, number, before))
+        dependencies = [replace(dependency, restart=False) for dependency in service.depends_on]
+        dependencies += [_completion_dependency(job) for job in jobs]
+        jobs.append(_build_job(step, service, number, dependencies))
     if not jobs:
         return (service,)
     waits_for = (*service.depends_on, *map(_completion_dependency, jobs))
@@ -78,7 +78,7 @@ def _sort_dependencies(dependencies: tuple[Dependency, ...]) -> tuple[Dependency
 
 
 def _build_job(
-    step: ConfigCursor, service: ServiceSpec, number: int, before: list[Dependency]
+    step: ConfigCursor, service: ServiceSpec, number: int, dependencies: list[Dependency]
 ) -> ServiceSpec:
     """Return the job of one step.
 
@@ -99,7 +99,7 @@ def _build_job(
         ),
         mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, 1),
         placement=replace(service.placement, replicas_per_node_max=0),
-        depends_on=_sort_dependencies(tuple(before)),
+        depends_on=_sort_dependencies(tuple(dependencies)),
         dray=ServiceExtensions(
             priority=extensions.priority,
             affinities=extensions.affinities,
@@ -117,17 +117,17 @@ def _build_container(step: ConfigCursor, base: ContainerSpec) -> ContainerSpec:
     privileges than the service has.
     """
     reference = step.at("image").text()
-    is_same = reference in ("", base.image.reference)
+    is_same_image = reference in ("", base.image.reference)
     variables = {
         variable.name: variable
         for variable in (*base.environment, *environment(step.at("environment")))
     }
     return ContainerSpec(
-        base.image if is_same else ImageOptions(reference, base.image.platform),
+        base.image if is_same_image else ImageOptions(reference, base.image.platform),
         command=step.at("command").maybe_strings(),
         environment=tuple(variables[name] for name in sorted(variables)),
-        user=step.at("user").text() or (base.user if is_same else ""),
-        working_dir=step.at("working_dir").text() or (base.working_dir if is_same else ""),
+        user=step.at("user").text() or (base.user if is_same_image else ""),
+        working_dir=step.at("working_dir").text() or (base.working_dir if is_same_image else ""),
         mounts=base.mounts,
         configs=base.configs,
         secrets=base.secrets,

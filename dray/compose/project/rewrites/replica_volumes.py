@@ -20,20 +20,22 @@ __all__ = ["mounted_volumes", "with_per_replica_volumes"]
 
 def with_per_replica_volumes(project: ProjectSpec) -> ProjectSpec:
     """Return a project with per-replica volumes, except for volumes that several services use."""
-    users = Counter(source for service in project.services for source in mounted_volumes(service))
-    apart = {
+    mount_counts = Counter(
+        source for service in project.services for source in mounted_volumes(service)
+    )
+    per_replica = {
         source
         for service in project.services
         if 0 < service.placement.replicas_per_node_max < service.replicas_most
         and service.mode.kind is ServiceModeKind.REPLICATED
         for source in mounted_volumes(service)
-        if users[source] == 1
+        if mount_counts[source] == 1
     }
-    if not apart:
+    if not per_replica:
         return project
     volumes = tuple(
         replace(volume, name=f"{volume.name}{REPLICA_VOLUME_SUFFIX}")
-        if volume.key in apart and is_on_one_node(volume)
+        if volume.key in per_replica and is_on_one_node(volume)
         else volume
         for volume in project.volumes
     )
