@@ -97,6 +97,6 @@ class ClientCore:
         elif self.cluster_id != header.cluster_id:
             raise FailedPrecondition(
                 f"{self.channels.host} belongs to another cluster ({header.cluster_id})",
-                hint="name schedulers of one cluster",
+                hint="use the addresses of one cluster's schedulers only",
             )
         self.scheduler_addresses = header.scheduler_addresses

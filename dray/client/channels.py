@@ -303,7 +303,7 @@ class Channels:
             return error
         addresses = ", ".join(map(str, self._hosts))
         return Unavailable(
-            f"no scheduler answers at {addresses}",
+            f"no scheduler responds at {addresses}",
             retryable=False,
             hint="check --host or DRAY_HOST, and that a scheduler runs there",
             context=dict(error.context),
@@ -337,11 +337,11 @@ def to_dray_error(failure: grpc.aio.AioRpcError, host: HostPort) -> DrayError:
     if detail is None and failure.code() is grpc.StatusCode.UNKNOWN:
         return InternalError(
             f"{host}: {error.message}",
-            hint="this is a bug of dray; the scheduler's log has details",
+            hint="this is a bug in dray; the scheduler's log has details",
         )
     if detail is None and error.code is ErrorCode.UNIMPLEMENTED:
         return DrayError(
-            f"the scheduler at {host} does not know this call",
+            f"the scheduler at {host} does not support this call",
             code=ErrorCode.UNIMPLEMENTED,
             hint="it runs an older version of dray: upgrade it",
         )
@@ -350,7 +350,7 @@ def to_dray_error(failure: grpc.aio.AioRpcError, host: HostPort) -> DrayError:
 
 
 def _timeout_error(host: HostPort) -> DeadlineExceeded:
-    return DeadlineExceeded(f"{host} did not answer in time", context={"scheduler": str(host)})
+    return DeadlineExceeded(f"{host} did not respond in time", context={"scheduler": str(host)})
 
 
 def _error_detail(failure: grpc.aio.AioRpcError) -> bytes | None:

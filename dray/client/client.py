@@ -664,7 +664,7 @@ class Client(StreamCalls, LargeCalls):
                     raise DrayError(
                         f"the list has more than {LIST_ITEMS_MAX} items",
                         code=ErrorCode.RESOURCE_EXHAUSTED,
-                        hint="ask for one project or node",
+                        hint="filter by project or node",
                     )
                 if next_page is None:
                     merged: _V = dataclasses.replace(reply, **{items: tuple(collected)})

@@ -57,7 +57,7 @@ class JoinResult:
         if abs(self.ahead_s) <= CLOCK_SKEW_MAX_S:
             return ""
         side = "ahead of" if self.ahead_s > 0 else "behind"
-        return f"this machine's clock is {_format_duration(abs(self.ahead_s))} {side} the cluster's"
+        return f"this host's clock is {_format_duration(abs(self.ahead_s))} {side} the cluster's"
 
 
 async def join_with_token(
@@ -86,7 +86,7 @@ async def join_with_token(
     if await asyncio.to_thread(probe_scheduler, address, tls) is ProbeResult.OTHERS:
         raise FailedPrecondition(
             f"{address} belongs to another cluster than this token",
-            hint="copy both from one line that `dray token` has printed",
+            hint="copy the address and the token from the same `dray token` output",
         )
     try:
         # Try even if the probe was rejected: a new token takes a moment to reach every scheduler.
@@ -100,7 +100,7 @@ async def join_with_token(
             raise
         raise FailedPrecondition(
             f"{address} does not accept this token: it has expired, was used up or was revoked",
-            hint="get a new one: `dray token` for a machine, `dray token --user NAME` for a person",
+            hint="get a new one: `dray token` for a node, `dray token --user NAME` for a user",
         ) from error
     result = JoinResult(reply, key_pem(key), clock.unix_s() - reply.now_unix_s)
     if node_id and result.clock_problem:

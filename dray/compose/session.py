@@ -90,7 +90,7 @@ class Session:
                 raise Refused
             self.used_files[path] = None
         if not _is_valid_path(path):
-            self.problems.add(mark, where, f"{path[:80]!r} is not a path of a file")
+            self.problems.add(mark, where, f"{path[:80]!r} is not a valid file path")
             return None
         try:
             content = self._file_system.read(path, bytes_max)
@@ -108,7 +108,7 @@ class Session:
     def _count_bytes_read(self, size_bytes: int, mark: Mark | None, where: Keys | str) -> None:
         self._total_bytes_read += size_bytes
         if self._total_bytes_read > READ_BYTES_MAX:
-            message = f"the project's files have more than {READ_BYTES_MAX:,} bytes, with repeats"
+            message = f"the project's files have more than {READ_BYTES_MAX:,} bytes in total"
             self.problems.add(mark, where, message, TOO_MANY_HINT)
             raise Refused
 
@@ -212,8 +212,8 @@ class Session:
         """Add the variables of an env file, or record a problem; return whether it was read."""
         parse = _ENV_PARSERS_BY_FORMAT.get(file_format)
         if parse is None:
-            message = f"{file_format!r} is not a format of env files"
-            self.problems.add(mark, where, message, "leave it out, or write raw")
+            message = f"{file_format!r} is not an env file format"
+            self.problems.add(mark, where, message, "remove it, or write raw")
             return False
         content = self.read(path, ENV_BYTES_MAX, mark, where)
         if content is None:
@@ -233,7 +233,7 @@ class Session:
             warning = Problem(
                 Position(path, line, 1),
                 key,
-                f"{variable} is not set: an empty text is used",
+                f"{variable} is not set: an empty string is used",
                 "set it, or put the value in single quotes to keep the dollar sign",
             )
             self.env_warnings[warning] = None

@@ -130,7 +130,9 @@ def _encode_text(text: str) -> str:
         try:
             text.encode()
         except UnicodeEncodeError:
-            raise ConversionError("contains half of a surrogate pair, which is not text") from None
+            raise ConversionError(
+                "contains an unpaired surrogate, which is not valid Unicode"
+            ) from None
     return text
 
 

@@ -81,7 +81,7 @@ class _Renderer:
     def _charge_work_budget(self, work: int) -> None:
         self._remaining_work_budget -= work
         if self._remaining_work_budget < 0:
-            raise TemplateError("takes too long")
+            raise TemplateError("is too expensive to render")
 
     def _render_nodes(self, nodes: Iterable[Node], dot: Value) -> None:
         for node in nodes:
@@ -223,6 +223,6 @@ def _range_entries(value: Value) -> list[tuple[Value, Value]]:
         return sorted(value.items())
     if isinstance(value, int) and not isinstance(value, bool):
         if value > WORK_MAX // _WORK_PER_OPERAND:
-            raise TemplateError("takes too long")
+            raise TemplateError("is too expensive to render")
         return [(number, number) for number in range(value)]
-    raise TemplateError("range needs entries, such as .Service.Labels")
+    raise TemplateError("range needs a map or a number, such as .Service.Labels")

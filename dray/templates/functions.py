@@ -53,7 +53,7 @@ class Group:
         by_form = {key.lower(): key for key in self._fields}
         close = difflib.get_close_matches(name.lower()[:64], by_form, n=1)
         known = ", ".join(f"{path}.{key}" for key in self._fields)
-        hint = f"did you mean {path}.{by_form[close[0]]}?" if close else f"there are {known}"
+        hint = f"did you mean {path}.{by_form[close[0]]}?" if close else f"valid fields: {known}"
         raise TemplateError(f"there is no {path}.{name}", hint)
 
 
@@ -81,7 +81,7 @@ def format_value(value: Value) -> str:
     if value is None:
         return "<no value>"
     if isinstance(value, Group):
-        raise TemplateError("these are several fields", "name one of them")
+        raise TemplateError("is a struct, not a value", "select one of its fields")
     if isinstance(value, Mapping):
         return f"map[{' '.join(f'{key}:{text}' for key, text in sorted(value.items()))}]"
     return str(value)
@@ -93,9 +93,9 @@ def _is_number(value: Value) -> bool:
 
 def _type_name(value: Value) -> str:
     if isinstance(value, bool):
-        return "a truth value"
-    kinds = {str: "text", int: "a number", type(None): "nil"}
-    return kinds.get(type(value), "several fields")
+        return "a boolean"
+    kinds = {str: "a string", int: "a number", type(None): "nil"}
+    return kinds.get(type(value), "a struct or map")
 
 
 # ---- comparisons ---------------------------------------------------------------------------------
@@ -108,12 +108,12 @@ def _builtin_eq(*values: Value) -> bool:
     first = values[0]
     for other in values[1:]:
         if isinstance(first, Group | Mapping) or isinstance(other, Group | Mapping):
-            raise TemplateError("several fields cannot be compared")
+            raise TemplateError("structs and maps cannot be compared")
         if None not in (first, other) and _type_name(first) != _type_name(other):
             text = next(operand for operand in (first, other) if not isinstance(operand, str))
             hint = (
                 f'write "{format_value(text)}"'
-                if "text" in (_type_name(first), _type_name(other))
+                if "a string" in (_type_name(first), _type_name(other))
                 else ""
             )
             raise TemplateError(
@@ -139,7 +139,7 @@ def _builtin_lt(*values: Value) -> bool:
     if isinstance(first, str) and isinstance(second, str):
         return first < second
     if not isinstance(first, int) or not isinstance(second, int) or isinstance(first, bool):
-        raise TemplateError(f"{_type_name(first)} has no order")
+        raise TemplateError(f"{_type_name(first)} cannot be ordered")
     return first < second
 
 
@@ -162,7 +162,7 @@ def _builtin_index(*values: Value) -> Value:
         elif isinstance(value, str) and isinstance(key, int) and _is_number(key):
             value = _slice_utf8_bytes(value, key, key + 1)[0]
         else:
-            raise TemplateError(f"{_type_name(value)} has no entries by {_type_name(key)}")
+            raise TemplateError(f"{_type_name(value)} cannot be indexed by {_type_name(key)}")
     return value
 
 
@@ -170,7 +170,7 @@ def _builtin_slice(*values: Value) -> str:
     text, *ends = values or (None,)
     numbers = [end for end in ends if isinstance(end, int) and _is_number(end)]
     if not isinstance(text, str) or len(numbers) < len(ends) or len(ends) > 2:
-        raise TemplateError("needs a text and two numbers")
+        raise TemplateError("needs a string and up to two indexes")
     size_bytes = _builtin_len(text)
     begin, end = (*numbers, *(0, size_bytes)[len(numbers) :])
     return _slice_utf8_bytes(text, begin, end).decode(errors="surrogateescape")
@@ -179,13 +179,13 @@ def _builtin_slice(*values: Value) -> str:
 def _slice_utf8_bytes(text: str, begin: int, end: int) -> bytes:
     data = text.encode(errors="surrogateescape")
     if not 0 <= begin <= end <= len(data):
-        raise TemplateError(f"{begin} to {end} is outside of a text of {len(data)} bytes")
+        raise TemplateError(f"{begin} to {end} is outside a string of {len(data)} bytes")
     return data[begin:end]
 
 
 def _builtin_len(*values: Value) -> int:
     if len(values) != 1 or not isinstance(values[0], str | Mapping):
-        raise TemplateError("needs one text")
+        raise TemplateError("needs one string or map")
     value = values[0]
     return len(value.encode(errors="surrogateescape")) if isinstance(value, str) else len(value)
 
@@ -210,7 +210,7 @@ def _builtin_println(*values: Value) -> str:
 
 def _builtin_printf(*values: Value) -> str:
     if not values or not isinstance(values[0], str):
-        raise TemplateError("must begin with a text")
+        raise TemplateError("needs a format string first")
     arguments = list(values[1:])
 
     def expand_verb(found: re.Match[str]) -> str:
@@ -229,7 +229,7 @@ def _builtin_printf(*values: Value) -> str:
 
     text = _PRINTF_VERB_PATTERN.sub(expand_verb, values[0])
     if arguments:
-        raise TemplateError(f"{len(arguments)} more values than the text has places for")
+        raise TemplateError(f"{len(arguments)} more arguments than the format string uses")
     return text
 
 
@@ -254,7 +254,7 @@ def _format_verb(value: Value, verb: str, flags: str, precision: str | None, dir
     if verb not in "vtsqxXdob" or not verb:
         raise TemplateError(f"{directive} is not supported", "write %s, %d or %v")
     raise TemplateError(
-        f"{directive} does not fit {_type_name(value)}", "write %s" if verb == "d" else "write %v"
+        f"{directive} cannot format {_type_name(value)}", "write %s" if verb == "d" else "write %v"
     )
 
 
@@ -270,7 +270,7 @@ def _builtin_join(*values: Value) -> str:
     """Join strings with the first one; Swarm adds it to the language."""
     texts = [value for value in values if isinstance(value, str)]
     if not texts or len(texts) < len(values):
-        raise TemplateError("needs texts, the one between them first")
+        raise TemplateError("needs strings, with the separator first")
     if len(texts[0]) * len(texts) > LENGTH_MAX:
         raise TemplateError(f"the result has more than {LENGTH_MAX} characters")
     return texts[0].join(texts[1:])

@@ -392,7 +392,7 @@ def fill_volume(volume: VolumeSpec, values: Placeholders, errors: TemplateProble
     if name != volume.name:
         is_name = _VOLUME_NAME_PATTERN.fullmatch(name) or volume.driver not in ("", "local")
         if not is_name or len(name.encode()) > VOLUME_NAME_BYTES_MAX:
-            message = f"{name[:100]!r} is not the name of a volume"
+            message = f"{name[:100]!r} is not a valid volume name"
             hint = "use 2 to 255 letters, digits, '_', '.' and '-', a letter or digit first"
             errors["name",] = TemplateProblem(message, hint)
     return replace(

@@ -253,7 +253,7 @@ class _Parser:
         if word not in _KEYWORDS | _DEFINITION_KEYWORDS:
             self._current_node_list.append(self._parse_pipeline())
         elif word in _DEFINITION_KEYWORDS:
-            raise TemplateError(f"{word} is not supported", "write the text in its place")
+            raise TemplateError(f"{word} is not supported", "write its content inline")
         else:
             self._tokens.pop()
             self._parse_keyword(word)
@@ -286,7 +286,7 @@ class _Parser:
 
     def _parse_else(self) -> None:
         if not self._open_blocks or self._open_blocks[-1].has_else:
-            raise TemplateError("else belongs to no if, with or range")
+            raise TemplateError("else has no matching if, with or range")
         open_block = self._open_blocks[-1]
         open_block.nodes, open_block.has_else = open_block.block.otherwise, True
         self._is_dot_root = open_block.is_root
@@ -295,7 +295,7 @@ class _Parser:
 
     def _end_block(self) -> None:
         if not self._open_blocks:
-            raise TemplateError("end belongs to no if, with or range")
+            raise TemplateError("end has no matching if, with or range")
         while True:
             open_block = self._open_blocks.pop()
             del self._variables[open_block.variables :]
@@ -335,7 +335,7 @@ class _Parser:
             return (), False
         is_new = self._tokens[ahead - 1].text == ":="
         if len(names) > variables_max:
-            raise TemplateError(f"{len(names)} variables get one value")
+            raise TemplateError(f"{len(names)} variables cannot be assigned here")
         if not is_new:
             for name in names:
                 self._check_variable_declared(name)
@@ -367,7 +367,7 @@ class _Parser:
                 character = _unquote(text)
                 if len(character) != 1:
                     raise TemplateError(
-                        f"{text} is not a character", f'text is written as "{text[1:-1]}"'
+                        f"{text} is not a character", f'write a string as "{text[1:-1]}"'
                     )
                 return Literal(ord(character))
             case "number":
@@ -426,7 +426,7 @@ def _describe_operand(operand: Operand) -> str:
         case Variable(name=name, path=path):
             return ".".join((name, *path))
         case _:
-            return "what is in parentheses"
+            return "the expression in parentheses"
 
 
 # ---- from characters to pieces -------------------------------------------------------------------

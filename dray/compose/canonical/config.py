@@ -111,7 +111,7 @@ def read_project(request: LoadRequest, files: FileSystem) -> ReadResult:
 def _build_canonical_config(session: Session) -> Canonical:
     request, problems = session.request, session.problems
     if not request.files:
-        problems.add(None, "", "no file is given", "name one with -f")
+        problems.add(None, "", "no Compose file was given", "pass one with -f")
         raise Refused
     directory = request.project_directory or posixpath.dirname(request.files[0])
     environment = _load_environment(session, directory)
@@ -120,7 +120,7 @@ def _build_canonical_config(session: Session) -> Canonical:
     )
     tree = load_tree(session, list(request.files), Scope(directory, environment))
     if not tree and not problems:
-        problems.add((request.files[0], 1, 1), "", "is empty", "a Compose file has `services:`")
+        problems.add((request.files[0], 1, 1), "", "is empty", "a Compose file needs `services:`")
     count_repeats(session, tree, environment)
     normalise(tree, session.project_name, environment)
     tree["name"] = session.project_name
@@ -185,7 +185,10 @@ def _drop_hosts_without_address(services: Mapping[str, Map]) -> Iterator[Problem
 def _unset_variable_warning(name: str, mark: Mark | None) -> Problem:
     position = Position(*mark) if mark else None
     return Problem(
-        position, name, "is not set: an empty text is used", "set it, or write $$ for a dollar sign"
+        position,
+        name,
+        "is not set: an empty string is used",
+        "set it, or write $$ for a dollar sign",
     )
 
 
@@ -207,8 +210,8 @@ def _resolve_project_name(session: Session, directory: str, environment: Mapping
             nearest = project_name_of(given)
             hint = f"use {nearest!r}" if nearest else ""
             message = (
-                f"{given[:80]!r} is not a project name: a-z, 0-9, - and _ only, "
-                "and a letter or digit first"
+                f"{given[:80]!r} is not a project name: use only a-z, 0-9, - and _, "
+                "and start with a letter or digit"
             )
             problems.add(None, "name", message, hint)
             return nearest or _FALLBACK_PROJECT_NAME

@@ -160,7 +160,7 @@ def _to_integer(value: Any) -> int:
     if isinstance(number, float) and number.is_integer():
         number = int(number)
     if isinstance(number, bool) or not isinstance(number, int):
-        raise _InvalidValueError(f"{scalar_text(value)!r} is not a whole number")
+        raise _InvalidValueError(f"{scalar_text(value)!r} is not an integer")
     if not -(2**63) <= number < 2**63:
         raise _InvalidValueError(f"{number} is outside -2^63 to 2^63-1")
     return number
@@ -240,7 +240,7 @@ def _to_file_mode(value: Any) -> str:
         try:
             number = int(value, 8)
         except ValueError:
-            raise _InvalidValueError(f"{value!r} is not a mode in octal digits") from None
+            raise _InvalidValueError(f"{value!r} is not an octal file mode") from None
     else:
         number = _to_integer(value)
     return f"0{number:o}"

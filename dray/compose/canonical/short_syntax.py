@@ -65,9 +65,7 @@ def parse_ports(spec: str) -> list[dict[str, Any]]:
         raise ShortSyntaxError(f"{spec!r} has no container port")
     protocol = (protocol or "tcp").lower()
     if protocol not in _PROTOCOLS:
-        raise ShortSyntaxError(
-            f"{spec!r} has the protocol {protocol!r}; valid are tcp, udp and sctp"
-        )
+        raise ShortSyntaxError(f"{spec!r} has the protocol {protocol!r}; use tcp, udp or sctp")
     address = _parse_host_ip(address, spec)
     first, last = _parse_port_range(target_text, "container", spec)
     if not first:
@@ -109,7 +107,7 @@ def parse_volume(spec: str) -> dict[str, Any]:
         ShortSyntaxError: The syntax is invalid.
     """
     if not spec:
-        raise ShortSyntaxError("is an empty volume")
+        raise ShortSyntaxError("must not be empty")
     if len(spec) <= 2:
         return {"type": "volume", "target": spec}
     sections = _split_at_colons(spec)

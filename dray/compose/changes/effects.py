@@ -38,31 +38,31 @@ class Row:
 
 _APPLIES_TO_NEW_TASKS: Final = Row(Consequence.NOTHING, "applies to new tasks")
 _APPLIES_AT_NEXT_START: Final = Row(Consequence.NOTHING, "applies at the next start")
-_APPLIES_TO_THIS_UPDATE: Final = Row(Consequence.NOTHING, "applies to this update already")
+_APPLIES_TO_THIS_UPDATE: Final = Row(Consequence.NOTHING, "already applies to this update")
 _NO_EFFECT: Final = Row(Consequence.NOTHING, "has no effect here")
 _METADATA_ONLY: Final = Row(Consequence.IN_PLACE, "stored and shown")
 _REPLACES_TASKS: Final = Row(Consequence.NEW_TASK)
 _MOVES_MISPLACED_TASKS: Final = Row(
     Consequence.IN_PLACE, "only tasks whose node no longer fits are moved"
 )
-_RENAME_REPLACES_TASKS: Final = Row(Consequence.NEW_TASK, "another name means another one")
+_RENAME_REPLACES_TASKS: Final = Row(Consequence.NEW_TASK, "a new name creates a new one")
 _FIXED_AT_VOLUME_CREATION: Final = Row(
     Consequence.REFUSED,
-    "when the volume is created; for tmpfs, NFS, CIFS and bound folders, which keep "
+    "when the volume is created; for tmpfs, NFS, CIFS and bound directories, which keep "
     "their data elsewhere or have none, a new volume is created and its tasks are "
     "replaced",
 )
 
 ROWS: Final[dict[str, Row]] = {
-    "name": Row(Consequence.NOTHING, "another name means another project; the first one stays"),
+    "name": Row(Consequence.NOTHING, "a new name creates a new project; the old one stays"),
     "policy": _APPLIES_TO_NEW_TASKS,
     "gang": _APPLIES_TO_NEW_TASKS,
     "labels": _METADATA_ONLY,
-    "services.name": Row(Consequence.NEW_TASK, "another name means another service"),
+    "services.name": Row(Consequence.NEW_TASK, "a new name creates a new service"),
     "services.task": _REPLACES_TASKS,
     "services.task.restart": Row(
         Consequence.IN_PLACE,
-        "also by `restart`: applies at once; what has ended starts again if the new rule says so",
+        "also by `restart`: applies at once; exited containers restart if the new policy says so",
     ),
     "services.image_pin": _REPLACES_TASKS,
     "services.mode.kind": _REPLACES_TASKS,
@@ -78,7 +78,7 @@ ROWS: Final[dict[str, Row]] = {
     "services.placement.platforms": _MOVES_MISPLACED_TASKS,
     "services.update": _APPLIES_TO_THIS_UPDATE,
     "services.rollback": _APPLIES_TO_THIS_UPDATE,
-    "services.endpoint_mode": Row(Consequence.IN_PLACE, "DNS answers in the new way at once"),
+    "services.endpoint_mode": Row(Consequence.IN_PLACE, "DNS responses change at once"),
     "services.ports": _REPLACES_TASKS,
     "services.ports.takes_over": Row(Consequence.IN_PLACE, "nodes open or close the port"),
     "services.depends_on": _APPLIES_AT_NEXT_START,
@@ -110,7 +110,7 @@ ROWS: Final[dict[str, Row]] = {
     "networks.driver": _NO_EFFECT,
     "networks.driver_opts": _NO_EFFECT,
     "networks.ipam_driver": _NO_EFFECT,
-    "networks.ipam_pools": Row(Consequence.NOTHING, "only says which addresses a file may use"),
+    "networks.ipam_pools": Row(Consequence.NOTHING, "only limits the static addresses in a file"),
     "networks.enable_ipv4": _NO_EFFECT,
     "networks.enable_ipv6": _NO_EFFECT,
     "networks.labels": _METADATA_ONLY,

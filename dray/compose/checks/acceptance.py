@@ -82,7 +82,7 @@ def find_unsupported(project: ProjectSpec) -> Iterator[Refusal]:
         if service.task.container.security.use_api_socket:
             yield Refusal(
                 ("services", service.name, "use_api_socket"),
-                "is not supported: `from` mounts are written under volumes",
+                "is not supported through the API",
                 "mount /var/run/docker.sock",
             )
         for path, message, hint in engine_problems(service):
@@ -169,7 +169,7 @@ def contradictions(project: ProjectSpec, names: Collection[str] | None) -> Itera
 def _describe_multiple_tasks(service: ServiceSpec) -> str:
     """Describe a service's task count if it may exceed one, otherwise return ""."""
     if service.mode.kind in GLOBAL_KINDS:
-        return "one task a node"
+        return "one task per node"
     return f"{service.replicas_most} replicas" if service.replicas_most > 1 else ""
 
 
@@ -179,7 +179,7 @@ def _check_volume_names(project: ProjectSpec) -> Iterator[Refusal]:
         if volume.external or volume.driver not in ("", "local") or has_placeholders(volume.name):
             continue
         if _VOLUME_NAME_PATTERN.fullmatch(volume.name) is None:
-            message = f"{volume.name[:100]!r} is not the name of a volume"
+            message = f"{volume.name[:100]!r} is not a valid volume name"
             hint = "use two or more letters, digits, '_', '.' and '-', a letter or digit first"
             yield Refusal(("volumes", volume.key, "name"), message, hint)
 
@@ -191,11 +191,11 @@ def _check_duplicate_names(project: ProjectSpec) -> Iterator[Refusal]:
         path = ("services", service.name)
         other = labels.setdefault(dns_label(service.name), service.name)
         if other != service.name:
-            yield Refusal(path, f"has the same name in DNS as {other}", "rename one of them")
+            yield Refusal(path, f"has the same DNS name as {other}", "rename one of them")
         name = service.task.container_name
         other = containers.setdefault(name, service.name)
         if name and other != service.name:
-            yield Refusal((*path, "container_name"), f"{name!r} is also that of {other}")
+            yield Refusal((*path, "container_name"), f"{name!r} is also used by {other}")
 
 
 def _check_published_ports(project: ProjectSpec) -> Iterator[Refusal]:
@@ -226,10 +226,10 @@ def _check_port_is_publishable(
 ) -> Iterator[Refusal]:
     if service.task.network_mode is not NetworkMode.CLUSTER:
         mode = service.task.network_mode.name.lower()
-        message = f"nothing is published with network_mode: {mode}"
+        message = f"ports cannot be published with network_mode: {mode}"
         yield Refusal(path, message, "remove one of them")
     elif port.mode is PublishMode.INGRESS and service.endpoint_mode is EndpointMode.DNSRR:
-        message = "endpoint_mode: dnsrr has no address to publish"
+        message = "endpoint_mode: dnsrr has no virtual IP to publish on"
         yield Refusal(path, message, "write mode: host")
 
 
@@ -247,9 +247,9 @@ def _check_routes(project: ProjectSpec) -> Iterator[Refusal]:
             if service.task.network_mode is NetworkMode.NONE:
                 yield Refusal(path, "with network_mode: none, the container cannot be reached")
             if route.certificate and route.certificate not in secrets:
-                message = f"the project has no secret {route.certificate!r} of its own"
+                message = f"the project has no secret {route.certificate!r}, or it is external"
                 hint = suggestion(route.certificate, secrets) if secrets else ""
-                yield Refusal(path, message, hint or "name its file under `secrets:`")
+                yield Refusal(path, message, hint or "define it under `secrets:`")
 
 
 def _check_static_addresses(project: ProjectSpec) -> Iterator[Refusal]:
@@ -279,7 +279,9 @@ def _check_static_addresses(project: ProjectSpec) -> Iterator[Refusal]:
             path = ("services", service.name, "networks", attachment.network, "ipv4_address")
             if task_count:
                 yield Refusal(
-                    path, f"one address, and {task_count}", "remove it, or run one replica"
+                    path,
+                    f"a static address cannot be used with {task_count}",
+                    "remove it, or run one replica",
                 )
             known = pools.get(attachment.network, [])
             if problem := static_address_problem(address, known):
@@ -288,7 +290,7 @@ def _check_static_addresses(project: ProjectSpec) -> Iterator[Refusal]:
                 )
             other = taken.setdefault(address, service.name)
             if other != service.name:
-                yield Refusal(path, f"{address} is also that of {other}")
+                yield Refusal(path, f"{address} is also used by {other}")
 
 
 def _is_subnet(text: str) -> bool:
@@ -305,7 +307,9 @@ def _check_single_instance_settings(service: ServiceSpec) -> Iterator[Refusal]:
         for problem, hint in _singleton_problems(service):
             yield Refusal((*path, KEY, "singleton"), problem, hint, is_mistake=True)
     if task_count and any(attachment.mac_address for attachment in service.task.networks):
-        yield Refusal(path, f"one mac_address, and {task_count}", "remove it, or run one replica")
+        yield Refusal(
+            path, f"a mac_address cannot be used with {task_count}", "remove it, or run one replica"
+        )
 
 
 def _is_http_url(url: str) -> bool:
@@ -324,42 +328,40 @@ def _check_autoscale(service: ServiceSpec) -> Iterator[Refusal]:
         return
     path = ("services", service.name, KEY, "autoscale")
     if not 0 <= autoscale.replicas_min <= autoscale.replicas_max or not autoscale.replicas_max:
-        message = f"min is {autoscale.replicas_min}, and max {autoscale.replicas_max}"
+        message = (
+            f"min {autoscale.replicas_min} to max {autoscale.replicas_max} is not a valid range"
+        )
         yield Refusal(path, message, "write min: 1 and max: 10, for example", is_mistake=True)
     elif not autoscale.replicas_min and (autoscale.prometheus or autoscale.queue):
-        message = (
-            "only works for services that are woken by connections, not with a metric or a queue"
-        )
+        message = "scaling to zero cannot be combined with prometheus or queue"
         yield Refusal((*path, "min"), message, "write min: 1", is_mistake=True)
     elif not autoscale.replicas_min and not _has_vip(service):
-        message = (
-            "needs a service with an address of its own, to which clients connect while it sleeps"
-        )
+        message = "scaling to zero needs a virtual IP, so that a connection can wake the service"
         yield Refusal((*path, "min"), message, "write min: 1", is_mistake=True)
     if not autoscale.has_target:
         message = "has no target"
         yield Refusal(path, message, "write cpu_percent: 70, for example", is_mistake=True)
     if autoscale.prometheus is not None and not _is_http_url(autoscale.prometheus.url):
-        message = f"{autoscale.prometheus.url[:100]!r} is not the address of a Prometheus"
+        message = f"{autoscale.prometheus.url[:100]!r} is not an HTTP or HTTPS URL"
         hint = "write it as http://prometheus:9090"
         yield Refusal((*path, "prometheus", "url"), message, hint, is_mistake=True)
     for key in ("prometheus", "queue"):
         metric = getattr(autoscale, key)
         if metric is not None and not 0 < metric.target < math.inf:
-            message = f"{metric.target} is not a valid share for a replica"
+            message = f"{metric.target} is not a valid target per replica"
             yield Refusal((*path, key, "target"), message, "write 100", is_mistake=True)
     if autoscale.connections_target and service.task.network_mode is not NetworkMode.CLUSTER:
         mode = service.task.network_mode.name.lower()
         message = f"cannot be counted with network_mode: {mode}"
         yield Refusal((*path, "connections"), message, "remove one of them", is_mistake=True)
     if autoscale.requests_target and all(route.users for route in service.dray.ingress):
-        message = "cannot be counted: no host name leads to the service without a password"
+        message = "cannot be counted: the service has no ingress route without a password"
         hint = 'write x-ports: ["shop.example.com:8000/https"], or `connections` here'
         yield Refusal((*path, "requests"), message, hint, is_mistake=True)
     if autoscale.memory_percent_target and not service.task.memory_share_bytes:
         yield Refusal(
             (*path, "memory_percent"),
-            "is a percentage of the memory reservation, and there is none",
+            "needs a memory reservation or limit",
             "write deploy.resources.reservations.memory",
             is_mistake=True,
         )
@@ -374,15 +376,18 @@ def _singleton_problems(service: ServiceSpec) -> Iterator[tuple[str, str]]:
     """Yield a message and hint for each setting that conflicts with `singleton`."""
     mode = service.mode
     if mode.kind in GLOBAL_KINDS:
-        yield f"a singleton is not {mode.kind.name.lower().replace('_', '-')}", "remove deploy.mode"
+        yield (
+            f"a singleton cannot be {mode.kind.name.lower().replace('_', '-')}",
+            "remove deploy.mode",
+        )
     elif mode.replicas > 1:
         yield (
-            f"a singleton runs one copy, and deploy.replicas is {mode.replicas}",
+            f"a singleton runs one replica, but deploy.replicas is {mode.replicas}",
             "write replicas: 1",
         )
     if service.update.order is UpdateOrder.START_FIRST:
         yield (
-            "a singleton is stopped first, and deploy.update_config.order is start-first",
+            "a singleton must stop first, but deploy.update_config.order is start-first",
             "write order: stop-first",
         )
 

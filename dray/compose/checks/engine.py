@@ -155,7 +155,7 @@ def stop_first_reason(service: ServiceSpec) -> str:
     """
     task = service.task
     if task.network_mode is NetworkMode.HOST:
-        return "both would listen on the node's own network (network_mode: host)"
+        return "both would listen on the node's network (network_mode: host)"
     address = next((network.ipv4_address for network in task.networks if network.ipv4_address), "")
     address = address or next(
         (network.mac_address for network in task.networks if network.mac_address), ""
@@ -183,7 +183,7 @@ def _is_fixed_host_port(port: PublishedPort) -> bool:
 def _check_basic_settings(container: ContainerSpec) -> Iterator[EngineProblem]:
     image = container.image.reference
     if image and not is_reference(image):
-        message = f"{image[:100]!r} is not the name of an image"
+        message = f"{image[:100]!r} is not a valid image name"
         hint = "write it as [REGISTRY/]name[:TAG], with the name in lower case"
         yield EngineProblem(("image",), message, hint)
     for key in ("hostname", "domainname"):
@@ -196,7 +196,7 @@ def _check_basic_settings(container: ContainerSpec) -> Iterator[EngineProblem]:
     working_dir = container.working_dir
     if working_dir and not working_dir.startswith("/"):
         yield EngineProblem(
-            ("working_dir",), f"{working_dir!r} is not an absolute path", f"/{working_dir}?"
+            ("working_dir",), f"{working_dir!r} is not an absolute path", f"write /{working_dir}"
         )
     signal = container.stop_signal
     number = int(signal) if signal.isascii() and signal.isdecimal() else None
@@ -208,9 +208,9 @@ def _check_basic_settings(container: ContainerSpec) -> Iterator[EngineProblem]:
             message = f"{variable.name!r} is not a valid variable name"
             yield EngineProblem(("environment",), message)
     if any(not name for name, _ in container.annotations):
-        yield EngineProblem(("annotations",), "a variable has no name")
+        yield EngineProblem(("annotations",), "an annotation has no name")
     if container.isolation not in ("", "default"):
-        message = f"{container.isolation!r} is for Windows"
+        message = f"{container.isolation!r} is only for Windows containers"
         yield EngineProblem(("isolation",), message, "remove it")
     for name, address in container.extra_hosts:
         if not name or (address != "host-gateway" and not _is_ip_address(address)):
@@ -236,8 +236,8 @@ def _check_shared_network_namespace(task: TaskTemplate) -> Iterator[EngineProble
     container = task.container
     for key in ("hostname", "dns", "extra_hosts"):
         if getattr(container, key):
-            message = f"belongs to the network stack, which is that of {task.network_mode_target}"
-            yield EngineProblem((key,), message, "write it there")
+            message = f"cannot be set while sharing the network of {task.network_mode_target}"
+            yield EngineProblem((key,), message, "set it there instead")
 
 
 # ---- security ------------------------------------------------------------------------------------
@@ -252,10 +252,10 @@ def _check_security(security: Security, network: NetworkMode) -> Iterator[Engine
     for field, key, valid, choices in _NAMESPACE_MODE_RULES:
         mode = getattr(security, field)
         if mode and re.fullmatch(valid, mode) is None:
-            yield EngineProblem((key,), f"{mode!r} is not a mode", f"write {choices}, or nothing")
+            yield EngineProblem((key,), f"{mode!r} is not a mode", f"write {choices}, or remove it")
     for option in security.security_opt:
         if _SECURITY_OPT_PATTERN.fullmatch(option) is None:
-            message = f"{option!r} is not a security option of Docker"
+            message = f"{option!r} is not a Docker security option"
             yield EngineProblem(("security_opt",), message, "write it as no-new-privileges:true")
     for rule in security.device_cgroup_rules:
         if _DEVICE_CGROUP_RULE_PATTERN.fullmatch(rule) is None:
@@ -272,12 +272,12 @@ def _sysctl_problem(name: str, security: Security, network: NetworkMode) -> str:
     name = name.replace("/", ".") if "." not in name.partition("/")[0] else name
     if name.startswith("net."):
         has_own_namespace = network is not NetworkMode.HOST
-        return "" if has_own_namespace else "belongs to the node with network_mode: host"
+        return "" if has_own_namespace else "would apply to the whole node with network_mode: host"
     if name in IPC_SYSCTLS or name.startswith("fs.mqueue."):
-        return "" if security.ipc_mode != "host" else "belongs to the node with ipc: host"
+        return "" if security.ipc_mode != "host" else "would apply to the whole node with ipc: host"
     if name == "kernel.domainname":
-        return "" if security.uts_mode != "host" else "belongs to the node with uts: host"
-    return "is a setting of the whole machine, not of a container"
+        return "" if security.uts_mode != "host" else "would apply to the whole node with uts: host"
+    return "is a host-wide setting and cannot be set per container"
 
 
 # ---- resource limits -----------------------------------------------------------------------------
@@ -290,7 +290,7 @@ def _check_limits(limits: ResourceLimits) -> Iterator[EngineProblem]:
     if swap and swap > 0 and not memory:
         yield EngineProblem(("memswap_limit",), "needs a memory limit", "add mem_limit")
     elif swap and memory and 0 < swap < memory:
-        message = "is memory and swap together, and must not be less than the memory alone"
+        message = "includes memory and swap, so it must be at least the memory limit"
         yield EngineProblem(("memswap_limit",), message, "raise it, or write -1")
     cpus = limits.cpu_millis
     if cpus and cpus < CPU_MILLIS_MIN:
@@ -374,7 +374,9 @@ def _check_logging(logging: Logging) -> Iterator[EngineProblem]:
         yield EngineProblem(("logging", "options", "max-size"), message, "write it as 10m")
     if options.get("mode", "") not in ("", "blocking", "non-blocking"):
         message = f"there is no mode {options['mode']!r}"
-        yield EngineProblem(("logging", "options", "mode"), message, "blocking or non-blocking")
+        yield EngineProblem(
+            ("logging", "options", "mode"), message, "write blocking or non-blocking"
+        )
 
 
 def _check_mount(mount: Mount) -> Iterator[tuple[str, str]]:
@@ -382,12 +384,12 @@ def _check_mount(mount: Mount) -> Iterator[tuple[str, str]]:
     if not mount.target.startswith("/"):
         yield "the path in the container is not absolute", "start it with /"
     elif not mount.target.strip("/."):
-        yield "nothing can be mounted over the root of the container", "mount it at a folder"
+        yield "nothing can be mounted over the root of the container", "mount it at a subdirectory"
     if mount.bind is not None and mount.bind.propagation not in PROPAGATIONS:
         yield f"there is no propagation {mount.bind.propagation!r}", "see `man 7 mount_namespaces`"
     subpath = mount.image_subpath or (mount.volume.subpath if mount.volume else "")
     if subpath.startswith("/") or ".." in subpath.split("/"):
-        yield f"subpath {subpath!r} leaves the volume", "name a folder inside it"
+        yield f"subpath {subpath!r} is outside the volume", "use a directory inside it"
     elif subpath and mount.kind is MountKind.VOLUME and not mount.source:
         yield "subpath is not supported for anonymous volumes", "name the volume"
     for option in mount.tmpfs.options if mount.tmpfs else ():

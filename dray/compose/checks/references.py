@@ -41,11 +41,11 @@ def _check_content_source(
     listed = f"{', '.join(keys[:-1])} or {keys[-1]}"
     if len(given) > 1:
         message = f"has both {given[0]} and {given[1]}"
-        problems.add(entry.key_mark(given[1]), path, message, f"name only one of {listed}")
+        problems.add(entry.key_mark(given[1]), path, message, f"set only one of {listed}")
     elif not given and "driver" not in entry and "external" not in entry:
         if any(problems.is_lost((*path, key)) for key in (*keys, "driver", "external")):
             return
-        problems.add(entry.mark, path, "has no content", f"name one of {listed}")
+        problems.add(entry.mark, path, "has no content", f"set one of {listed}")
 
 
 def _check_service_entries(service: Map, path: Keys, problems: Problems) -> None:
@@ -79,7 +79,7 @@ def _check_service_entries(service: Map, path: Keys, problems: Problems) -> None
             if "count" in device and "device_ids" in device:
                 mark = device.key_mark("device_ids")
                 problems.add(
-                    mark, (*where, index), "has both count and device_ids", "name only one"
+                    mark, (*where, index), "has both count and device_ids", "set only one of them"
                 )
 
 
@@ -87,7 +87,7 @@ def _report_missing_target(entry: Map, path: Keys, problems: Problems) -> None:
     if problems.is_lost((*path, "target")):
         problems.refuse(path)
     else:
-        problems.add(entry.mark, path, "lacks the key 'target'")
+        problems.add(entry.mark, path, "is missing the key 'target'")
 
 
 # ---- the whole project ---------------------------------------------------------------------------
@@ -123,7 +123,9 @@ class _ReferenceChecker:
         where: Keys = (*path, "healthcheck", "test")
         has_valid_prefix = not test or test[0] in ("CMD", "CMD-SHELL", "NONE")
         if not has_valid_prefix and self._problems.is_whole(where):
-            self.refuse(where, "must start with CMD, CMD-SHELL or NONE", "or write it as one text")
+            self.refuse(
+                where, "must start with CMD, CMD-SHELL or NONE", "or write it as a single string"
+            )
         for index, watch in enumerate((service.get("develop") or {}).get("watch") or ()):
             where = (*path, "develop", "watch", index)
             needs_target = watch["action"] not in ("rebuild", "restart")
@@ -282,5 +284,5 @@ def check_project(config: Map, disabled: frozenset[str], problems: Problems) -> 
         path: Keys = ("secrets", name)
         sources = ("external", "file", "environment")
         if not any(secret.get(key) or problems.is_lost((*path, key)) for key in sources):
-            check.refuse(path, "has no content", "name one of file or environment")
+            check.refuse(path, "has no content", "set one of file or environment")
     check.cycles()

@@ -67,10 +67,10 @@ def route_problem(route: IngressRoute) -> tuple[str, str] | None:
     for host in route.hosts:
         is_host = _HOST_NAME_PATTERN.fullmatch(host) and len(host) <= _HOST_LENGTH_MAX
         if not is_host or host.rpartition(".")[2].isdecimal():
-            hint = "" if host.isascii() else "write it as browsers send it: xn--…"
+            hint = "" if host.isascii() else "write it in Punycode: xn--…"
             return f"{host!r} is not a host name", hint
     if not 1 <= route.port <= _PORT_MAX:
-        return f"{route.port} is not a port", f"a port is 1 to {_PORT_MAX}"
+        return f"{route.port} is not a port", f"write a port from 1 to {_PORT_MAX}"
     if _PATH_PREFIX_PATTERN.fullmatch(route.path) is None:
         return f"{route.path!r} is not a path prefix", "write it as /shop/images"
     if route.certificate and route.scheme is not IngressScheme.HTTPS:
@@ -87,7 +87,7 @@ def _route_option_problem(route: IngressRoute) -> tuple[str, str] | None:
         return "redirect_from needs one name to redirect to", "write the host without *."
     for name, password in route.users:
         if _USER_NAME_PATTERN.fullmatch(name) is None:
-            return f"{name!r} is not the name of a user", ""
+            return f"{name!r} is not a valid user name", ""
         if _BCRYPT_HASH_PATTERN.fullmatch(password) is None:
             hint = "create one with `htpasswd -nB NAME`, and write each $ as $$"
             return f"the password of {name} is not a bcrypt hash of cost 4 to 14", hint
@@ -98,5 +98,5 @@ def _route_option_problem(route: IngressRoute) -> tuple[str, str] | None:
         ):
             return f"{name!r} is not a header, or has an invalid value", ""
     if not (route.body_bytes_max >= 0 and 0 <= route.timeout_s <= _TIMEOUT_S_MAX):
-        return "body_max or timeout is out of range", f"a timeout is {_TIMEOUT_S_MAX:g} s at most"
+        return "body_max or timeout is out of range", f"the maximum timeout is {_TIMEOUT_S_MAX:g} s"
     return None

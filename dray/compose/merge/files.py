@@ -89,7 +89,9 @@ def _merge_document(session: Session, tree: Map, file: _FileDocument) -> Map:
     root, problems = file.document.root, session.problems
     if not isinstance(root, Map):
         # Text may be an env file that was named by mistake, so it is not quoted.
-        message = f"must be a mapping, not {'text' if isinstance(root, str) else type_name(root)}"
+        message = (
+            f"must be a mapping, not {'a string' if isinstance(root, str) else type_name(root)}"
+        )
         problems.add(getattr(root, "mark", None) or file.mark, "", message)
         raise Refused
     if tree.mark is None:
@@ -160,7 +162,7 @@ def _load_included_project(
     paths = [absolute(path, scope.folder, home) for path in paths]
     if not paths:
         if not session.problems.is_lost((*where, "path")):
-            session.problems.add(mark, where, "names no file", "add `path:`")
+            session.problems.add(mark, where, "has no path", "add `path:`")
         raise UnreadableFile
     chain = (*scope.included, file.path)
     if paths[0] in chain:

@@ -46,7 +46,7 @@ def _convert_triggers_to_schedule(session: Session, job: Map, name: str) -> None
     triggers = job.get("triggers")
     if isinstance(triggers, Map):
         if triggers.get("manual") in (False, "false"):
-            message = "is not supported: everybody who may deploy the project may run it"
+            message = "is not supported: any user who can deploy the project can run it"
             path = ("jobs", name, "triggers", "manual")
             session.problems.add(triggers.mark_of("manual"), path, message, "remove it")
         if triggers.get("schedule"):

@@ -65,7 +65,7 @@ def _merge_mappings(base: Map, over: Map, path: Keys, problems: Problems) -> Map
             continue
         elif isinstance(old, Map | Seq):
             expected = "mapping" if isinstance(old, Map) else "list"
-            message = f"cannot override a {expected} with something else"
+            message = f"cannot override a {expected} with another type"
             problems.add(over.mark_of(key), inner, message)
             continue
         else:

@@ -100,7 +100,7 @@ def parse_raw_env(content: bytes, variables: MutableMapping[str, str], lookup: L
             continue
         key, separator, value = stripped.partition("=")
         if not key or any(character.isspace() for character in key):
-            raise BadEnvFile(number, "what the line begins with is not a variable name")
+            raise BadEnvFile(number, "the line does not start with a variable name")
         if separator:
             variables[key] = value
         elif (inherited := lookup(key)) is not None:
@@ -115,7 +115,7 @@ def _text(content: bytes) -> str:
         raise BadEnvFile(error.line, str(error)) from None
     if "\0" in text:
         line = len(_LINE_END_PATTERN.split(text.partition("\0")[0]))
-        raise BadEnvFile(line, "has a zero byte, as UTF-16 does; save the file as UTF-8")
+        raise BadEnvFile(line, "contains a NUL byte and may be UTF-16; save the file as UTF-8")
     return text if "\n" in text else text.replace("\r", "\n")
 
 

@@ -187,7 +187,7 @@ def float_of(text: str) -> float | None:
 
 
 _PARSERS_AND_TYPE_NAMES: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
-    "integer": (integer_of, "a whole number"),
+    "integer": (integer_of, "an integer"),
     "float": (float_of, "a number"),
     "boolean": (boolean_of, "true or false"),
 }

@@ -63,7 +63,7 @@ class Redactor:
         if "{{" in problem.message and (is_variable or problem.path.startswith("secrets.")):
             line = _TEMPLATE_LINE_PATTERN.match(problem.message)
             message = "has a malformed placeholder" + (f" in {line[0]}" if line else "")
-            return replace(problem, message=message, hint="look at each {{ in it")
+            return replace(problem, message=message, hint="check each {{ in it")
         for name, value in sorted((used or {}).items(), key=lambda item: -len(item[1])):
             message, hint = (
                 _replace_value_with_variable(text, name, value)

@@ -285,7 +285,7 @@ def sort_problems(
     """Return problems by position, `PROBLEMS_MAX` at most, and a last one if there may be more."""
     problems = sorted(problems_found, key=_position_sort_key)
     if is_full or len(problems) > PROBLEMS_MAX:
-        hint = "correct these first"
+        hint = "fix these first"
         more = Problem(None, "", "there may be more problems than these", hint)
         return (*problems[:PROBLEMS_MAX], more)
     return tuple(problems)

@@ -35,7 +35,7 @@ TOO_MANY: Final = (
     f"has more than {VALUES_MAX:,} values or {CHARACTERS_MAX:,} characters, after "
     "expanding aliases, extends, variables and port ranges"
 )
-TOO_MANY_HINT: Final = "split the project, or repeat less"
+TOO_MANY_HINT: Final = "split the project, or reduce repetition"
 _MERGE_KEY_TAG: Final = "tag:yaml.org,2002:merge"  # `!!merge <<:`, as some programs write it
 DOCUMENTS_MAX: Final = 50  # documents of one file; they are merged like files
 DEPTH_MAX: Final = 100  # nested mappings and lists; far above what any key needs
@@ -150,7 +150,10 @@ def _explain_yaml_error(problem: str, lines: list[str], mark: Mark) -> tuple[str
     if line.lstrip().startswith("```"):
         return "is a Markdown fence, not YAML", "remove the lines with ```"
     if "\xa0" in line + before:
-        return "has a non-breaking space, which YAML takes for a letter", "type a normal one"
+        return (
+            "has a non-breaking space, which YAML does not treat as whitespace",
+            "replace it with a normal space",
+        )
     if any(text.lstrip(" ").startswith("\t") for text in (line, before)):
         return "is indented with a tab", "indent with spaces, not with tabs"
     position = mark[2] - 1
@@ -164,7 +167,7 @@ def _explain_yaml_error(problem: str, lines: list[str], mark: Mark) -> tuple[str
     if "expected key" in problem or "expected '-' indicator" in problem:
         return (
             "is not indented like the lines above",
-            "start entries of one level in the same column",
+            "align entries of the same level",
         )
     return "", ""
 
@@ -192,7 +195,7 @@ class _TreeBuilder:
                 read = text.encode()[: error.position].decode(errors="ignore")
             before = LINE_END.split(read)
             mark = (self._path, len(before), len(before[-1]) + 1)
-            self._problems.add(mark, "", f"is not YAML: {error.reason}")
+            self._problems.add(mark, "", f"is not valid YAML: {error.reason}")
         except yaml.MarkedYAMLError as error:
             # What is left open is looked for where it starts, anything else where it is noticed.
             is_open = "flow" in (error.context or "") or "quoted" in (error.context or "")
@@ -205,7 +208,7 @@ class _TreeBuilder:
             )
             context = f" {error.context}" if error.context else ""
             cause, hint = _explain_yaml_error(error.problem or "", LINE_END.split(text), mark)
-            message = cause or f"is not YAML: {error.problem}{context}"
+            message = cause or f"is not valid YAML: {error.problem}{context}"
             self._problems.add(mark, "", message, hint)
         raise Refused
 
@@ -283,7 +286,7 @@ class _TreeBuilder:
 
     def _parse_scalar(self, event: Any) -> Any:
         if "\0" in event.value:
-            raise self._report_fatal_error(event, "contains a zero byte")
+            raise self._report_fatal_error(event, "contains a NUL byte")
         if event.implicit[0]:
             return resolve(event.value)
         if event.tag is None or event.implicit[1]:
@@ -337,7 +340,7 @@ class _TreeBuilder:
         elif type(event) is yaml.ScalarEvent:
             text, is_plain = event.value, event.implicit[0]
         else:
-            raise self._report_fatal_error(event, "a key must be text, not a mapping or a list")
+            raise self._report_fatal_error(event, "a key must be a string, not a mapping or a list")
         if isinstance(text, str) and len(text) > KEY_LENGTH_MAX:
             message = f"a key has {len(text):,} characters; the limit is {KEY_LENGTH_MAX:,}"
             raise self._report_fatal_error(event, message)
@@ -345,7 +348,7 @@ class _TreeBuilder:
         value = self._parse_scalar(event) if is_plain or is_tagged else text
         if not isinstance(value, str):
             raise self._report_fatal_error(
-                event, f"key {text!r} is not text", f'write it as "{text}"'
+                event, f"key {text!r} is not a string", f'write it as "{text}"'
             )
         line = event.start_mark.line + 1
         if text in seen:

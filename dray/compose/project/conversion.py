@@ -170,7 +170,7 @@ def _data_risk_warnings(state: ConversionState, project: ProjectSpec) -> Iterato
             )
             yield state.finding(("services", service.name, "volumes"), message)
         if overlaps and any(mount.source for mount in written):
-            message = "old and new task write to one volume at once; a database needs stop-first"
+            message = "old and new tasks would share a writable volume; a database needs stop-first"
             path = ("services", service.name, "deploy", "update_config", "order")
             yield state.finding(path, message)
 
@@ -195,7 +195,7 @@ def _sort_problems(problems: Iterable[Problem]) -> tuple[Problem, ...]:
     )
     if len(ordered) <= FINDINGS_MAX:
         return tuple(ordered)
-    rest = Problem(None, "", f"and {len(ordered) - FINDINGS_MAX} more", "correct these first")
+    rest = Problem(None, "", f"and {len(ordered) - FINDINGS_MAX} more", "fix these first")
     return (*ordered[:FINDINGS_MAX], rest)
 
 

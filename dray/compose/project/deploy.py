@@ -111,7 +111,7 @@ def mode(
     if kind in GLOBAL_KINDS:
         if replicas is not None:
             _replicas_cursor(service).fault(
-                f"a {text} service runs one task on every node, and takes no number of replicas",
+                f"a {text} service runs one task on every node, so replicas cannot be set",
                 "remove replicas, or write mode: replicated",
             )
         return ServiceMode(kind, replicas=0)
@@ -199,7 +199,7 @@ def _unknown_attribute_hint(key: str) -> str:
             return f"did you mean {correction}{key[len(prefix) :]}?"
     if key in ("node", "hostname", "id", "role", "ip"):
         return f"did you mean node.{'id' if key == 'node' else key}?"
-    return f"available are {NODE_LABELS}…, {ENGINE_LABELS}…, {', '.join(NODE_ATTRIBUTES)}…"
+    return f"valid attributes: {NODE_LABELS}…, {ENGINE_LABELS}…, {', '.join(NODE_ATTRIBUTES)}…"
 
 
 def _parse_spread_preference(cursor: ConfigCursor) -> str:
@@ -246,7 +246,7 @@ def restart(
     if is_job and policy.condition in always_restarting:
         source = cursor.at("condition") if cursor.is_given else service.at("restart")
         reason = f", and {awaited_by} waits for this one to complete" if awaited_by else ""
-        source.ignore(f"a job runs again only after a failure{reason}")
+        source.ignore(f"a job is restarted only after a failure{reason}")
         policy = replace(policy, condition=RestartCondition.ON_FAILURE)
     return policy
 
@@ -298,7 +298,9 @@ def update(cursor: ConfigCursor, *, is_rollback: bool = False) -> UpdatePolicy:
         )
     order = cursor.at("order").text()
     if order not in _UPDATE_ORDERS:
-        cursor.at("order").fault(f"{order!r} is not an order", "write stop-first or start-first")
+        cursor.at("order").fault(
+            f"{order!r} is not an update order", "write stop-first or start-first"
+        )
     parallelism = cursor.at("parallelism").whole(default.parallelism)
     if parallelism < 0:
         cursor.at("parallelism").fault(

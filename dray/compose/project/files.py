@@ -96,8 +96,8 @@ def _describe_missing_content(cursor: ConfigCursor, sources: list[str]) -> tuple
         return "has no content", "add file:, environment: or content:, or external: true"
     source = cursor.at(sources[0]).text()
     if sources[0] == "environment":
-        return f"the variable {source} is not set", f"set {source} in the environment of dray"
-    return f"there is no file {source}", "create it, or name another one"
+        return f"the variable {source} is not set", f"export {source}, or add it to .env"
+    return f"there is no file {source}", "create it, or fix the path"
 
 
 def _parse_template_driver(cursor: ConfigCursor) -> str:

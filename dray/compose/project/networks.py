@@ -113,7 +113,7 @@ def _convert_port(cursor: ConfigCursor) -> PublishedPort | None:
         cursor.at("protocol").fault(f"{text!r} is not a protocol", "write tcp, udp or sctp")
     target = cursor.at("target").whole()
     if not 1 <= target <= PORT_MAX:
-        cursor.at("target").fault(f"{target} is not a port", f"a port is 1 to {PORT_MAX}")
+        cursor.at("target").fault(f"{target} is not a port", f"write a port from 1 to {PORT_MAX}")
         return None
     published, published_end = _parse_published_range(cursor.at("published"))
     return PublishedPort(

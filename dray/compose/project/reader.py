@@ -252,7 +252,7 @@ class ConfigCursor:
             return "true" if self.value else "false"
         if isinstance(self.value, str | int | float):
             return str(self.value)
-        self.fault("must be text")
+        self.fault("must be a string")
         return default
 
     def flag(self, default: bool = False) -> bool:
@@ -284,7 +284,7 @@ class ConfigCursor:
         if isinstance(value, str) and value.lstrip("+-").isdecimal() and len(value) <= 20:
             value = int(value)
         if isinstance(value, bool) or not isinstance(value, int):
-            self.fault(f"must be a whole number, not {self.value!r}")
+            self.fault(f"must be an integer, not {self.value!r}")
             return None
         if abs(value) > _INT64_MAX:
             self.fault("is larger than 2^63-1")

@@ -50,7 +50,11 @@ def find_awaited_jobs(
         services: The project's.
         awaited_by_disabled: Services whose completion is a dependency of disabled services.
     """
-    awaited = {name: "a service that is off" for name, _ in services if name in awaited_by_disabled}
+    awaited = {
+        name: "a service in an inactive profile"
+        for name, _ in services
+        if name in awaited_by_disabled
+    }
     for name, service in services:
         for other, dependency in service.at("depends_on").entries():
             if dependency.at("condition").value == COMPLETED:
@@ -154,7 +158,9 @@ def _with_mac_address(
         return attached
     first = min(attached, key=lambda attachment: (-attachment.priority, attachment.network))
     if first.mac_address and first.mac_address != address:
-        cursor.fault(f"its network {first.network} has {first.mac_address}", "keep one of them")
+        cursor.fault(
+            f"conflicts with {first.mac_address} on network {first.network}", "keep one of them"
+        )
         return attached
     return tuple(
         replace(attachment, mac_address=address) if attachment is first else attachment

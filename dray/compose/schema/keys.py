@@ -27,10 +27,10 @@ from dray.compose.schema.value_types import (
 __all__ = ["COMPOSE", "WINDOWS_ONLY", "ValueType", "find_type", "key_paths", "walk_types"]
 
 WINDOWS_ONLY: Final = "it is for Windows containers"
-_SINGLE_INTERFACE_REASON: Final = "a container has one interface, on dray's network"
-_MANAGED_NETWORK_REASON: Final = "every network is dray's own"
-_IPAM_IGNORED_REASON: Final = "addresses are of the cluster's range, but for `ipv4_address`"
-_IPV4_ONLY_REASON: Final = "networks have IPv4 only"
+_SINGLE_INTERFACE_REASON: Final = "a container has a single interface, on dray's network"
+_MANAGED_NETWORK_REASON: Final = "dray manages all networks itself"
+_IPAM_IGNORED_REASON: Final = "addresses come from the cluster's range, except for `ipv4_address`"
+_IPV4_ONLY_REASON: Final = "networks are IPv4-only"
 
 _STRING = scalar("text")
 _NULL = ValueType(("null",))
@@ -94,13 +94,13 @@ _FILE_OWNER_FIELDS = {
 }
 _FILE_MOUNTS = _file_mounts_type(_FILE_OWNER_FIELDS)
 _BUILD_SECRET_OWNER_FIELDS = {
-    name: ignored(value_type, "the Dockerfile's own mount says who may read it")
+    name: ignored(value_type, "the Dockerfile's secret mount sets its permissions")
     for name, value_type in _FILE_OWNER_FIELDS.items()
 }
 _DEVICE_REQUEST_FIELDS = {
     "capabilities": _UNIQUE_STRING_LIST,
     "count": scalar("text", "integer", form="device count"),
-    "device_ids": noted(_UNIQUE_STRING_LIST, "as many GPUs as it names; dray chooses which"),
+    "device_ids": noted(_UNIQUE_STRING_LIST, "only their number counts; dray chooses the GPUs"),
     "driver": _STRING,
     "options": _KEY_VALUE_PAIRS,
 }
@@ -356,7 +356,7 @@ _PORTS = ValueType(
                 "target": scalar("integer", "text", form="count", cast="integer"),
                 "published": scalar("text", "integer"),
                 "protocol": _STRING,
-                "app_protocol": noted(_STRING, "shown only"),
+                "app_protocol": noted(_STRING, "informational only"),
             }
         ),
     ),
@@ -375,7 +375,7 @@ _VOLUMES_OF_SERVICE = list_of(
                 "source": _STRING,
                 "target": _STRING,
                 "read_only": _INTERPOLATED_BOOL,
-                "consistency": ignored(_STRING, "Docker on Linux has one consistency"),
+                "consistency": ignored(_STRING, "Docker on Linux ignores it"),
                 "bind": record(
                     {
                         "propagation": _STRING,
@@ -433,7 +433,7 @@ _PROVIDER = record(
 _SERVICE = record(
     {
         "annotations": _merged_by_key(_KEY_VALUE_PAIRS),
-        "attach": ignored(_OPTIONAL_BOOL, "`dray up` follows no logs; `dray logs` does"),
+        "attach": ignored(_OPTIONAL_BOOL, "`dray up` does not follow logs; use `dray logs`"),
         "blkio_config": _BLKIO_CONFIG,
         "build": replace(_BUILD, merge="build"),
         "cap_add": _NAME_LIST,
@@ -444,15 +444,15 @@ _SERVICE = record(
         "configs": replace(_FILE_MOUNTS, item_key="config"),
         "container_name": noted(
             scalar("text", pattern="[a-zA-Z0-9][a-zA-Z0-9_.-]+"),
-            "a further name of the service in DNS",
+            "an additional DNS name of the service",
         ),
         "cpu_count": ignored(
             scalar("text", "integer", form="integer", minimum=0, cast="integer"),
-            f"{WINDOWS_ONLY}; cpus: is for all",
+            f"{WINDOWS_ONLY}; use `cpus`",
         ),
         "cpu_percent": ignored(
             scalar("text", "integer", form="float", minimum=0, maximum=100, cast="float"),
-            f"{WINDOWS_ONLY}; cpus: is for all",
+            f"{WINDOWS_ONLY}; use `cpus`",
         ),
         "cpu_period": _INTERPOLATED_INTEGER,
         "cpu_quota": _INTERPOLATED_INTEGER,
@@ -510,7 +510,7 @@ _SERVICE = record(
         "group_add": list_of(scalar("text", "number"), unique=True),
         "healthcheck": _HEALTHCHECK,
         "hostname": _STRING,
-        "image": noted(_STRING, "by default what `dray up` builds"),
+        "image": noted(_STRING, "defaults to the image that `dray up` builds"),
         "init": replace(_OPTIONAL_BOOL, cast="boolean"),
         "ipc": _STRING,
         "isolation": refused(_STRING, WINDOWS_ONLY, "remove it", neutral=("default",)),
@@ -551,8 +551,8 @@ _SERVICE = record(
         "profiles": _NAME_LIST,
         "provider": refused(
             _PROVIDER,
-            "dray calls no provider plugins",
-            "make the service an image, or name what it provides with environment:",
+            "dray does not run provider plugins",
+            "run it from an image, or pass its address in environment:",
             is_vital=True,
         ),
         "pull_policy": scalar(
@@ -581,7 +581,7 @@ _SERVICE = record(
             )
         ),
         "use_api_socket": noted(
-            _STRICT_BOOL, "mounts `/var/run/docker.sock`, without your logins to registries"
+            _STRICT_BOOL, "mounts `/var/run/docker.sock`, without your registry credentials"
         ),
         "user": _STRING,
         "userns_mode": _STRING,
@@ -589,7 +589,7 @@ _SERVICE = record(
         "volumes": replace(_VOLUMES_OF_SERVICE, item_key="volume"),
         "volumes_from": noted(
             _UNIQUE_STRING_LIST,
-            "what the other service mounts from the node and from named volumes",
+            "the other service's bind mounts and named volumes",
         ),
         "working_dir": _STRING,
     },
@@ -636,7 +636,7 @@ _NETWORK = either(
             "external": _EXTERNAL,
             "internal": _INTERPOLATED_BOOL,
             "attachable": ignored(
-                _INTERPOLATED_BOOL, "only containers that dray runs are on its networks"
+                _INTERPOLATED_BOOL, "only containers that dray runs can join its networks"
             ),
             "enable_ipv4": ignored(
                 replace(_OPTIONAL_BOOL, cast="boolean"), _IPV4_ONLY_REASON, neutral=(True,)
@@ -674,11 +674,11 @@ _SECRET = record(
     {
         **_CONFIG_AND_SECRET_FIELDS,
         "driver": refused(
-            _STRING, "dray calls no secret drivers", "put the secret into a file or a variable"
+            _STRING, "dray has no secret drivers", "put the secret into a file or a variable"
         ),
         "driver_opts": refused(
             _DRIVER_OPTIONS,
-            "dray calls no secret drivers",
+            "dray has no secret drivers",
             "put the secret into a file or a variable",
         ),
     }
@@ -712,7 +712,7 @@ _JOB = record(
                     "schedule": noted(_STRING, _TRIGGERS_NOTE),
                     "manual": refused(
                         _BOOL,
-                        "everybody who may deploy the project may run it",
+                        "any user who can deploy the project can run it",
                         "remove it",
                         neutral=(True,),
                     ),

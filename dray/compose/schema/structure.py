@@ -20,11 +20,11 @@ __all__ = ["check_section", "check_structure", "did_you_mean", "type_name"]
 
 _NAME_REGEX = re.compile(NAME_PATTERN)
 _TYPE_DESCRIPTIONS: Final = {
-    "text": "text",
+    "text": "a string",
     "number": "a number",
-    "integer": "a whole number",
+    "integer": "an integer",
     "boolean": "true or false",
-    "null": "nothing",
+    "null": "null",
 }
 _FORMS_CAST_FROM_STRING: Final = ("count", "flag", "float", "integer", "opt out")
 _TYPO_SIMILARITY_MIN: Final = 0.7  # similarity above which a key counts as a typo
@@ -49,7 +49,7 @@ def check_section(tree: Map, section: str, problems: Problems) -> bool:
 def type_name(value: object) -> str:
     """Describe a value and its type for an error message."""
     if value is None:
-        return "nothing"
+        return "null"
     if isinstance(value, bool):
         return f"{str(value).lower()}"
     if isinstance(value, dict):
@@ -59,9 +59,8 @@ def type_name(value: object) -> str:
     if isinstance(value, int | float):
         return f"the number {value}"
     text = str(value)
-    return (
-        f"the text {text[:_QUOTED_LENGTH_MAX] + '…' if len(text) > _QUOTED_LENGTH_MAX else text!r}"
-    )
+    excerpt = text[:_QUOTED_LENGTH_MAX] + "…" if len(text) > _QUOTED_LENGTH_MAX else text
+    return f"the string {excerpt!r}"
 
 
 def did_you_mean(word: str, known: Iterable[str]) -> str:
@@ -93,7 +92,9 @@ def _check_value(
         _check_list(value, value_type, path, problems)
     elif isinstance(value, Map | Seq) or not _is_allowed_scalar(value, value_type.scalars):
         has_nbsp = isinstance(value, str) and "\xa0" in value  # `image:` and such a space
-        hint = "it contains a non-breaking space: type a normal one" if has_nbsp else ""
+        hint = (
+            "it contains a non-breaking space: replace it with a normal space" if has_nbsp else ""
+        )
         problems.add(
             mark,
             path,
@@ -163,7 +164,7 @@ def _check_record(value: Map, value_type: ValueType, path: Keys, problems: Probl
         if problems.is_refused((*path, key)):
             problems.refuse(path)  # later stages count on its required keys
         elif key not in value:
-            problems.add(value.mark, path, f"lacks the key {key!r}")
+            problems.add(value.mark, path, f"is missing the key {key!r}")
 
 
 def _report_unknown_key(

@@ -90,13 +90,13 @@ SCHEDULE_KEYS: Final = (
     KeySpec(
         "overlap",
         Kind.CHOICE,
-        "If the previous run has not ended: skip this one, wait for its end, or stop it.",
+        "If the previous run is still active: skip this run, wait for that one, or replace it.",
         choices=("skip", "wait", "replace"),
     ),
     KeySpec(
         "missed",
         Kind.CHOICE,
-        "If no scheduler was leading at the time: run once afterwards, or not at all.",
+        "If there was no leader at the scheduled time: run once afterwards, or not at all.",
         choices=("once", "skip"),
     ),
 )
@@ -152,7 +152,7 @@ AUTOSCALE_KEYS: Final = (
     KeySpec(
         "min",
         Kind.WHOLE,
-        "Minimum number of replicas. 0: the last one sleeps while nobody connects.",
+        "Minimum number of replicas. 0: scale to zero while there are no connections.",
         low=0,
         high=1_000_000,
         required=True,
@@ -161,7 +161,7 @@ AUTOSCALE_KEYS: Final = (
     KeySpec(
         "cpu_percent",
         Kind.WHOLE,
-        "Target for the average use of the CPU reservation, in per cent. Without one: "
+        "Target for the average use of the CPU reservation, in percent. Without one: "
         "of the limit, or of one CPU.",
         low=1,
         high=1000,
@@ -169,7 +169,7 @@ AUTOSCALE_KEYS: Final = (
     KeySpec(
         "memory_percent",
         Kind.WHOLE,
-        "Target for the average use of the memory reservation, in per cent. Without "
+        "Target for the average use of the memory reservation, in percent. Without "
         "one: of the limit.",
         low=1,
         high=1000,
@@ -184,7 +184,7 @@ AUTOSCALE_KEYS: Final = (
     KeySpec(
         "requests",
         Kind.WHOLE,
-        "Requests a second through the cluster's proxies for each replica.",
+        "Requests per second through the cluster's proxies for each replica.",
         low=1,
         high=1_000_000,
     ),
@@ -206,7 +206,7 @@ CANARY_KEYS: Final = (
     KeySpec(
         "steps",
         Kind.WHOLES,
-        "Shares of the traffic in per cent; [5, 25, 50] by default. The other replicas follow.",
+        "Shares of the traffic in percent; [5, 25, 50] by default. The other replicas follow.",
         low=1,
         high=100,
     ),
@@ -258,12 +258,12 @@ INGRESS_KEYS: Final = (
     KeySpec("redirect_from", Kind.TEXTS, "Other host names that redirect to this one."),
     KeySpec("strip_path", Kind.FLAG, "Remove the path above from requests to the service."),
     KeySpec(
-        "users", Kind.LABELS, "Users who may enter: names, and bcrypt hashes of their passwords."
+        "users", Kind.LABELS, "Basic authentication: user names and their bcrypt password hashes."
     ),
     KeySpec("headers", Kind.LABELS, "Headers to add to every response."),
     KeySpec("body_max", Kind.SIZE, "Maximum size of a request body; unlimited by default."),
     KeySpec("timeout", Kind.TEXT, "How long the service may take to begin its response: 30s."),
-    KeySpec("sticky", Kind.FLAG, "Clients stay with one replica, by a cookie."),
+    KeySpec("sticky", Kind.FLAG, "Sticky sessions: a cookie keeps each client on one replica."),
     KeySpec("compress", Kind.FLAG, "Compress responses for clients that accept it."),
     KeySpec("grpc", Kind.FLAG, "The service speaks HTTP/2 without TLS, like gRPC servers."),
 )
@@ -298,19 +298,19 @@ SERVICE_KEYS: Final = (
     KeySpec(
         "preempt",
         Kind.FLAG,
-        "Stop tasks of lower priority when there is no room.",
+        "Stop tasks of lower priority when there is no free capacity.",
     ),
     KeySpec(
         "policy",
         Kind.CHOICE,
-        "Fill nodes one after another, or spread over all. By default nodes are filled, "
+        "Bin-pack nodes one after another, or spread over all. By default nodes are filled, "
         "with few replicas of a service on each.",
         choices=("binpack", "spread"),
     ),
     KeySpec(
         "tolerations",
         Kind.RULES,
-        'Taints of nodes that the service accepts: "key", "key=value", or mappings.',
+        'Node taints that the service tolerates: "key", "key=value", or mappings.',
         words=TOLERATION_KEYS,
     ),
     KeySpec(
@@ -363,7 +363,7 @@ SERVICE_KEYS: Final = (
         Kind.FLAG,
         "Updates start all new replicas next to the old ones; `dray promote` switches the traffic.",
     ),
-    KeySpec("disk", Kind.SIZE, "Disk space to reserve in Docker's data folder."),
+    KeySpec("disk", Kind.SIZE, "Disk space to reserve in Docker's data directory."),
     KeySpec(
         "gpu",
         Kind.MAPPING,

@@ -79,9 +79,9 @@ def _x_dray_key_support(prefix: str, key_specs: Iterable[KeySpec]) -> list[KeySu
 ROWS: Final[tuple[KeySupport, ...]] = (
     *_derive_key_support(COMPOSE, "", _SUPPORTED),
     *_canonical_only_key_support(),
-    KeySupport("x-dray", reason="what dray adds to Compose"),
+    KeySupport("x-dray", reason="dray's project settings"),
     *_x_dray_key_support("x-dray", PROJECT_KEYS),
-    KeySupport(_SERVICE_PATH_PREFIX + "x-dray", reason="what dray adds"),
+    KeySupport(_SERVICE_PATH_PREFIX + "x-dray", reason="dray's service settings"),
     *_x_dray_key_support(_SERVICE_PATH_PREFIX + "x-dray", SERVICE_KEYS),
     KeySupport(
         _SERVICE_PATH_PREFIX + "x-ports",
@@ -113,7 +113,7 @@ VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
     _unsupported_values(
         "networks.*.driver",
         "macvlan ipvlan host",
-        "containers have no address in the network of their node",
+        "containers get no address on the node's network",
         "remove it, and publish ports or write network_mode: host",
     ),
     _supported_values(_SERVICE_PATH_PREFIX + "network_mode", "host none"),
@@ -122,7 +122,7 @@ VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
         _SERVICE_PATH_PREFIX + "network_mode",
         "container:*",
         _UNMANAGED_CONTAINER_REASON,
-        "name a service of the file, or use a network",
+        "use a service from this file, or use a network",
         is_vital=True,
     ),
     ValueSupport(
@@ -139,7 +139,7 @@ VALUE_ROWS: Final[tuple[ValueSupport, ...]] = (
             _SERVICE_PATH_PREFIX + key,
             "container:*",
             _UNMANAGED_CONTAINER_REASON,
-            f"name a service of the file, or remove {key}",
+            f"use a service from this file, or remove {key}",
         )
         for key in ("ipc", "pid")
     ),

@@ -201,7 +201,7 @@ def _inline_seccomp_profile(cursor: ConfigCursor) -> str:
         return cursor.text()
     content = cursor.sheet.view.contents.get(cursor.path)
     if content is None:
-        cursor.fault(f"there is no file {path}", "create it, or name another one")
+        cursor.fault(f"there is no file {path}", "create it, or fix the path")
         return ""
     try:
         return f"seccomp={json.dumps(json.loads(content), separators=(',', ':'))}"

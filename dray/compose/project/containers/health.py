@@ -40,7 +40,7 @@ def _parse_healthcheck_test(cursor: ConfigCursor) -> tuple[HealthcheckKind, tupl
         return HealthcheckKind.EXEC, tuple(rest)
     if first == "CMD-SHELL" and rest:
         if len(rest) > 1:  # the others are arguments of the shell, which a command rarely reads
-            test.items()[2].ignore("CMD-SHELL takes one text: the others are ignored")
+            test.items()[2].ignore("CMD-SHELL uses only the first string")
         return HealthcheckKind.SHELL, (rest[0],)
     if first in ("CMD", "CMD-SHELL"):
         test.fault(f"{first} needs a command")

@@ -108,7 +108,7 @@ def _convert_ulimits(cursor: ConfigCursor) -> tuple[Ulimit, ...]:
         else:
             soft = hard = entry.whole()
         if hard != -1 and (soft > hard or soft == -1):
-            entry.fault(f"the soft limit {soft} is above the hard one, {hard}")
+            entry.fault(f"the soft limit {soft} is above the hard limit {hard}")
         result.append(Ulimit(name, soft, hard))
     return tuple(result)
 

@@ -45,7 +45,7 @@ def _convert_mount(cursor: ConfigCursor) -> Mount | None:
     kind = _MOUNT_KINDS_BY_NAME.get(text)
     if kind is None:
         cursor.at("type").fault(
-            f"{text!r} is not a type of mount", "write volume, bind, tmpfs or image"
+            f"{text!r} is not a mount type", "write volume, bind, tmpfs or image"
         )
         cursor.mark()
         return None

@@ -102,7 +102,7 @@ def _parse_short_route(cursor: ConfigCursor) -> IngressRoute | None:
         )
     elif not match["host"]:
         _report_error(
-            cursor, "it has no host name", f"write HOST:{text}: dray does not generate public names"
+            cursor, "has no host name", f"write HOST:{text}: dray does not generate public names"
         )
     else:
         return IngressRoute(match["host"].lower(), int(match["port"]), scheme=scheme)
@@ -117,7 +117,7 @@ def _parse_host_port(cursor: ConfigCursor) -> PublishedPort | None:
         or not all(1 <= int(match[group]) <= _PORT_MAX for group in ("published", "port"))
         or not is_address(match["ip"] or "0.0.0.0")  # noqa: S104 - checked, not bound
     ):
-        _report_error(cursor, f"{text!r} is not a port of a node", "write it as 53:5353/udp@host")
+        _report_error(cursor, f"{text!r} is not a valid host port", "write it as 53:5353/udp@host")
         return None
     return PublishedPort(
         int(match["port"]),

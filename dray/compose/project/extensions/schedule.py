@@ -106,7 +106,7 @@ def timing_from_labels(service: ConfigCursor) -> Timing:
     count = labels.get(f"{_CRONJOB_LABEL_PREFIX}replicas", "1")
     if not (count.isascii() and count.isdecimal() and int(count[:9]) > 0):
         cursor.at(f"{_CRONJOB_LABEL_PREFIX}replicas").fault(
-            f"{count!r} is not a number of replicas", "1 or more"
+            f"{count!r} is not a number of replicas", "write 1 or more"
         )
         count = "1"
     overlap = Overlap.SKIP if is_skipped else Overlap.REPLACE

@@ -139,11 +139,13 @@ def reservations(service: ConfigCursor, base: ResourceReservations) -> ResourceR
     known = base.gpu.count if base.gpu is not None else None
     count = gpu.at("count").whole(known or 1)
     if known is not None and count != known:
-        gpu.at("count").problem(f"gpus and devices already ask for {known}", "keep one of them")
+        gpu.at("count").problem(
+            f"conflicts with gpus or devices, which request {known}", "keep one of them"
+        )
     fraction = gpu.at("fraction")
     millis = round(fraction.ratio(1.0) * GPU_MILLIS_WHOLE)
     if count > 1 and millis < GPU_MILLIS_WHOLE:
-        fraction.problem("a fraction only works for one GPU", "ask for one GPU, or for whole ones")
+        fraction.problem("a fraction only works for one GPU", "request one GPU, or remove fraction")
     return replace(result, gpu=GpuRequest(count, millis, gpu.at("models").texts()))
 
 
@@ -186,7 +188,7 @@ def check(cursor: ConfigCursor, key_specs: tuple[KeySpec, ...]) -> bool:
 def suggestion(key: str, known: Mapping[str, object]) -> str:
     """Return "did you mean …?", or the list of valid keys."""
     matches = difflib.get_close_matches(key.lower().replace("-", "_"), known, n=1, cutoff=0.6)
-    return f"did you mean {matches[0]}?" if matches else "valid are " + ", ".join(known)
+    return f"did you mean {matches[0]}?" if matches else "valid names: " + ", ".join(known)
 
 
 def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
@@ -204,7 +206,7 @@ def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
                 )
         case Kind.TEXT:
             if not isinstance(value, str) or not value:
-                cursor.problem(f"must be text, not {value!r}")
+                cursor.problem(f"must be a string, not {value!r}")
         case Kind.SIZE:
             _parse_size(cursor)
         case Kind.TEXTS:
@@ -219,7 +221,7 @@ def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
             if isinstance(value, Mapping):
                 check(cursor, key_spec.words)
             elif not isinstance(value, str):
-                cursor.problem(f"must be text or a mapping, not {value!r}")
+                cursor.problem(f"must be a string or a mapping, not {value!r}")
         case Kind.RULES:
             _check_rule_list(cursor, key_spec)
 
@@ -228,7 +230,7 @@ def _check_number(cursor: ConfigCursor, key_spec: KeySpec) -> None:
     value = _to_number(cursor.value)
     is_integer = isinstance(value, int) and not isinstance(value, bool)
     if not is_integer and (key_spec.kind is not Kind.NUMBER or not isinstance(value, float)):
-        kind = "a number" if key_spec.kind is Kind.NUMBER else "a whole number"
+        kind = "a number" if key_spec.kind is Kind.NUMBER else "an integer"
         cursor.problem(f"must be {kind}, not {cursor.value!r}")
     elif not key_spec.low <= value <= key_spec.high:  # type: ignore[operator]
         cursor.problem(f"{value} is outside {key_spec.low:g} to {key_spec.high:g}")
@@ -261,7 +263,7 @@ def _check_string_list(cursor: ConfigCursor) -> None:
         cursor.problem(f"has {len(cursor.value)} entries; the limit is {LIST_LENGTH_MAX}")
     for item in cursor.items():
         if not isinstance(item.value, str) or not item.value:
-            item.problem(f"must be text, not {item.value!r}")
+            item.problem(f"must be a string, not {item.value!r}")
 
 
 def _check_integer_list(cursor: ConfigCursor, key_spec: KeySpec) -> None:
@@ -280,7 +282,7 @@ def _check_labels(cursor: ConfigCursor) -> None:
         return
     for _, value in cursor.entries():
         if not isinstance(value.value, str | int | float):
-            value.problem(f"must be text, not {value.value!r}")
+            value.problem(f"must be a string, not {value.value!r}")
 
 
 def _check_rule_list(cursor: ConfigCursor, key_spec: KeySpec) -> None:
@@ -293,7 +295,7 @@ def _check_rule_list(cursor: ConfigCursor, key_spec: KeySpec) -> None:
         if isinstance(item.value, Mapping):
             check(item, key_spec.words)
         elif not isinstance(item.value, str) or not item.value:
-            item.problem(f"must be text or a mapping, not {item.value!r}")
+            item.problem(f"must be a string or a mapping, not {item.value!r}")
 
 
 # ---- conversion ----------------------------------------------------------------------------------
@@ -309,9 +311,10 @@ def _convert_affinity(cursor: ConfigCursor, *, is_anti: bool) -> Affinity | None
         return Affinity(AffinityTarget.SERVICE, cursor.text(), anti=is_anti)
     named = [key_spec for key_spec in _AFFINITY_TARGETS if cursor.at(key_spec).is_given]
     if len(named) != 1:
-        given = " and ".join(named) or "nothing"
+        given = " and ".join(named) or "none"
         cursor.problem(
-            f"has {given}, and needs exactly one", f"name one of {', '.join(_AFFINITY_TARGETS)}"
+            f"needs exactly one target, but has {given}",
+            f"set one of {', '.join(_AFFINITY_TARGETS)}",
         )
         return None
     target = _AFFINITY_TARGETS[named[0]]
@@ -354,5 +357,5 @@ def _check_consistency(
         cursor.at("failover_delay").problem("is longer than 24h")
     if extensions.preempt and not cursor.at("priority").is_given:
         cursor.at("preempt").problem(
-            "preempts tasks of lower priority, and has no priority", "add priority:"
+            "needs a priority, to preempt tasks with a lower one", "add priority:"
         )

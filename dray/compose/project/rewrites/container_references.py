@@ -199,7 +199,7 @@ class _ReferenceRewriter:
             self._result.ignored += [
                 (
                     ("services", name, "networks", key),
-                    "has no effect: not in combination with other networks",
+                    "has no effect: it cannot be combined with other networks",
                 )
                 for key in builtin
             ]
@@ -216,7 +216,7 @@ class _ReferenceRewriter:
             other = self._services_by_container_name.get(source) if is_container else source
             if other is None or other not in self._services or other == name:
                 message = "dray does not manage this container"
-                self._result.refused.append((path, message, "name a service of the file"))
+                self._result.refused.append((path, message, "use a service from this file"))
                 continue
             mounts = self._collect_inherited_mounts(other, name)
             if self._inherited_mount_count > _INHERITED_MOUNTS_MAX:
@@ -225,7 +225,7 @@ class _ReferenceRewriter:
                 return
             if not mounts or not all(mount.get("source") for mount in mounts):
                 message = f"{other} shares an anonymous volume, which no other service can mount"
-                hint = "name it under `volumes:`, and mount it in both services"
+                hint = "define it under `volumes:`, and mount it in both services"
                 self._result.refused.append((path, message, hint))
                 continue
             is_read_only = "ro" in mode.split(",")

@@ -49,7 +49,7 @@ def with_pre_start_jobs(cursor: ConfigCursor, service: ServiceSpec) -> tuple[Ser
     if steps.value and service.mode.kind in GLOBAL_KINDS and _has_writable_mount(service):
         steps.mark()
         hint = f"write it as a service with mode: global-job, which {service.name} depends on"
-        steps.fault("runs once, and each node has other data", hint)
+        steps.fault("runs only once, but this global service has separate data on each node", hint)
         return (service,)
     jobs: list[ServiceSpec] = []
     for number, step in enumerate(steps.items(), start=1):
