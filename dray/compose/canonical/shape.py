@@ -200,8 +200,8 @@ def _shortest_float32(number: float) -> float | int:
 
 
 def _to_byte_count_string(value: Any) -> str:
-    if isinstance(value, str) and value[:1] == "-" and value[1:].isdecimal():
-        value = int(value)
+    if isinstance(value, str) and value[:1] == "-":
+        value = number if (number := integer_of(value)) is not None else value
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     if isinstance(value, int) and -(2**63) <= value < 0:

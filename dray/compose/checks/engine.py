@@ -199,8 +199,8 @@ def _check_basic_settings(container: ContainerSpec) -> Iterator[EngineProblem]:
             ("working_dir",), f"{working_dir!r} is not an absolute path", f"write /{working_dir}"
         )
     signal = container.stop_signal
-    number = int(signal) if signal.isascii() and signal.isdecimal() else None
-    if signal and number is None and signal.upper().removeprefix("SIG") not in SIGNALS:
+    is_number = signal.isascii() and signal.isdecimal()
+    if signal and not is_number and signal.upper().removeprefix("SIG") not in SIGNALS:
         message = f"there is no signal {signal!r}"
         yield EngineProblem(("stop_signal",), message, "write it as SIGTERM or 15")
     for variable in container.environment:
@@ -365,8 +365,8 @@ def _check_logging(logging: Logging) -> Iterator[EngineProblem]:
         message = f"the driver {logging.driver} has no such option"
         yield EngineProblem(("logging", "options", name), message, "remove it")
     files = options.get("max-file", "")
-    if files and not (files.isascii() and files.isdecimal() and int(files) > 0):
-        message = f"{files!r} is not a number of files"
+    if files and not (files.isascii() and files.isdecimal() and len(files) < 19 and int(files) > 0):
+        message = f"{files[:40]!r} is not a number of files"
         yield EngineProblem(("logging", "options", "max-file"), message)
     size = options.get("max-size", "")
     if size and re.fullmatch(r"[0-9]+(\.[0-9]+)? ?([kKmMgGtTpP]?[iI]?[bB]?)", size) is None:

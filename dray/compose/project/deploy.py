@@ -13,6 +13,7 @@ from dray.cluster.node_attributes import (
     attribute_name,
     subnet_of,
 )
+from dray.compose.project.contradictions import REPLICAS_MAX
 from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     GLOBAL_KINDS,
@@ -32,7 +33,6 @@ from dray.model import (
 
 __all__ = ["endpoint_mode", "mode", "placement", "restart", "update"]
 
-REPLICAS_MAX: Final = 2_000_000  # tasks of one cluster: what the scheduler is built for
 _SERVICE_MODES: Final = {
     "replicated": ServiceModeKind.REPLICATED,
     "global": ServiceModeKind.GLOBAL,

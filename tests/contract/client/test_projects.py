@@ -424,7 +424,7 @@ async def test_an_external_config_is_the_template_that_it_was_made_as(new_store:
         (ProjectSpec(""), "is empty"),
         (ProjectSpec("shop", secrets=(SecretSpec("", ""),)), "without a name"),
         (project_of(a_service("web"), a_service("web")), "twice"),
-        (project_of(a_service("web.x"), a_service("web-x")), "same name in DNS"),
+        (project_of(a_service("web.x"), a_service("web-x")), "same DNS name"),
         (project_of(a_service("web", replicas=-1)), "replicas"),
         (
             project_of(
@@ -541,7 +541,7 @@ async def test_an_address_that_a_file_names_has_one_owner(new_store: NewStore) -
         (_static("web", "10.9.0.9"), "outside the network's 10.5.0.0/24"),
         (_static("web", "10.5.0.255"), "broadcast address"),
         (_static("web", "fd00::9"), "is an IPv6 address"),
-        (_static("web", "10.5.0.9", replicas=2), "one address, and 2 replicas"),
+        (_static("web", "10.5.0.9", replicas=2), "a static address cannot be used with 2 replicas"),
     ],
 )
 async def test_an_address_that_cannot_be_is_refused(service: ServiceSpec, told: str) -> None:

@@ -237,9 +237,9 @@ async def test_streams_begin_at_a_scheduler_that_answers() -> None:
         ):
             assert [output.exit_code async for output in session.output()] == [3]
     async with Client([nobody], limits=LIMITS) as client:
-        with pytest.raises(Unavailable, match="no scheduler answers at 127"):
+        with pytest.raises(Unavailable, match="no scheduler responds at 127"):
             await texts(client, LogQuery("shop", ("web",)))
-        with pytest.raises(Unavailable, match="no scheduler answers at 127"):
+        with pytest.raises(Unavailable, match="no scheduler responds at 127"):
             async with client.exec(ExecStart(WEB, ("ls",))):
                 pass
 

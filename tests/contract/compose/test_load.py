@@ -51,7 +51,7 @@ def test_a_wrong_file_is_refused(kind: str, tmp_path: Path) -> None:
     result = load(LoadRequest((path,)), files)
     assert isinstance(result, Rejected)
     assert result.problems == (
-        Problem(Position(path, 5, 12), "services.web.image", "must be text, not a list"),
+        Problem(Position(path, 5, 12), "services.web.image", "must be a string, not a list"),
         Problem(
             Position(path, 6, 5),
             "services.web.enviroment",
@@ -71,7 +71,7 @@ def test_a_folder_in_place_of_a_file(tmp_path: Path) -> None:
 def test_no_file() -> None:
     """A request without a file is refused."""
     result = load(LoadRequest(()), MemoryFiles({}))
-    assert result == Rejected((Problem(None, "", "no file is given", "name one with -f"),))
+    assert result == Rejected((Problem(None, "", "no Compose file was given", "pass one with -f"),))
 
 
 def test_a_file_system_that_fails() -> None:

@@ -266,7 +266,7 @@ def _a_dead_scheduler(cluster: Cluster, host: Host) -> None:
             cluster.schedulers[host.index].kill()
         status, _, err = cluster.try_dray("ls", limit_s=LIMIT_S)
         assert status == ExitCode.REFUSED, (has_hung, err)
-        assert "no scheduler answers" in err, (has_hung, err)
+        assert "no scheduler responds" in err, (has_hung, err)
         assert f"{host.address}:{API_PORT}" in err, (has_hung, err)
 
 

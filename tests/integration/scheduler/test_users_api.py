@@ -142,6 +142,6 @@ async def test_a_wrong_address_says_what_to_check() -> None:
     port = free_port()
     limits = ClientLimits(call_s=5.0, attempt_s=1.0, unreachable_s=1.0)
     async with Client([parse_host_port(f"127.0.0.1:{port}")], limits=limits) as client:
-        with pytest.raises(DrayError, match=f"no scheduler answers at 127.0.0.1:{port}") as caught:
+        with pytest.raises(DrayError, match=f"no scheduler responds at 127.0.0.1:{port}") as caught:
             await client.get_status()
     assert "DRAY_HOST" in caught.value.hint

@@ -104,9 +104,9 @@ def timing_from_labels(service: ConfigCursor) -> Timing:
     schedule, timezone = _parse_schedule(cursor.at(f"{_CRONJOB_LABEL_PREFIX}schedule"))
     is_skipped = _parse_bool_label(cursor, labels, "skip-running")
     count = labels.get(f"{_CRONJOB_LABEL_PREFIX}replicas", "1")
-    if not (count.isascii() and count.isdecimal() and int(count[:9]) > 0):
+    if not (count.isascii() and count.isdecimal() and len(count) <= 9 and int(count) > 0):
         cursor.at(f"{_CRONJOB_LABEL_PREFIX}replicas").fault(
-            f"{count!r} is not a number of replicas", "write 1 or more"
+            f"{count[:40]!r} is not a number of replicas", "write 1 or more"
         )
         count = "1"
     overlap = Overlap.SKIP if is_skipped else Overlap.REPLACE

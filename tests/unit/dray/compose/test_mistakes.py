@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dray.compose import PROBLEMS_MAX
-from tests.compose_cases.files import places_of, problems_of
+from dray.compose import PROBLEMS_MAX, LoadRequest, Problem, Rejected, load
+from tests.compose_cases.files import FOLDER, MemoryFiles, places_of, problems_of
 from tests.compose_cases.mistakes import MISTAKES
 
 _KINDS_MIN = 120
@@ -41,3 +41,37 @@ def test_problems_are_bounded(check_text) -> None:
     found = problems_of(text)
     assert len(found) == PROBLEMS_MAX + 1
     check_text(found[-1])
+
+
+def _errors_of_service(setting: str) -> tuple[Problem, ...]:
+    """Return the errors that stop `dray up` for a service with this one setting."""
+    files = MemoryFiles({"compose.yaml": f"services:\n  web:\n    image: x\n    {setting}\n"})
+    result = load(LoadRequest((f"{FOLDER}/compose.yaml",)), files)
+    return result.problems if isinstance(result, Rejected) else result.refusals
+
+
+@pytest.mark.parametrize(
+    ("setting", "path"),
+    [
+        ('mem_limit: "-DIGITS"', "mem_limit"),
+        ('stop_signal: "DIGITS"', "stop_signal"),
+        ('logging: {driver: local, options: {max-file: "DIGITS"}}', "logging.options.max-file"),
+        (
+            'deploy: {labels: {swarm.cronjob.enable: "true", swarm.cronjob.schedule: "@daily", '
+            'swarm.cronjob.replicas: "DIGITS"}}',
+            "deploy.labels.swarm.cronjob.replicas",
+        ),
+    ],
+    ids=["size", "signal", "log files", "cronjob replicas"],
+)
+def test_overlong_number_is_reported(setting: str, path: str) -> None:
+    """A number with more digits than `int` converts is an error with a path, not a crash."""
+    errors = _errors_of_service(setting.replace("DIGITS", "1" * 5000))
+    assert [error.path for error in errors] == [f"services.web.{path}"]
+
+
+def test_replica_hint_names_the_real_limit() -> None:
+    """The highest replica count that the hint suggests is accepted."""
+    (error,) = _errors_of_service("deploy: {replicas: 3000000}")
+    highest = error.hint.split()[-1]
+    assert _errors_of_service(f"deploy: {{replicas: {highest}}}") == ()
