@@ -77,5 +77,5 @@ async def test_a_client_turns_to_a_scheduler_that_answers() -> None:
                 info = await failing_over.get_cluster_info()
                 assert info.header.scheduler_id == two.scheduler_id
             async with Client([gone], limits=ClientLimits(2.0, 1.0, 0.5)) as lost:
-                with pytest.raises(Unavailable, match=f"no scheduler answers at {gone}"):
+                with pytest.raises(Unavailable, match=f"no scheduler responds at {gone}"):
                     await lost.get_cluster_info()
