@@ -116,7 +116,7 @@ def test_a_volume_has_a_name_that_docker_takes(name: str) -> None:
     config["volumes"] = {"data": {"name": name}}
     found = loaded(config)
     assert [each.path for each in found.refusals] == ["volumes.data.name"]
-    with pytest.raises(InvalidRequest, match="not the name of a volume"):
+    with pytest.raises(InvalidRequest, match="not a valid volume name"):
         check_project(found.project)
     for change in ({"external": True}, {"driver": "plugin"}):
         config["volumes"] = {"data": {"name": name, **change}}

@@ -135,7 +135,7 @@ def test_the_place_in_the_file_is_named() -> None:
     ("service", "text"),
     [
         ({}, ""),
-        ({"network_mode": "host"}, "the node's own network"),
+        ({"network_mode": "host"}, "the node's network"),
         ({"devices": [{"source": "/dev/ttyUSB0"}]}, "/dev/ttyUSB0"),
         ({"ports": [{"target": 80, "published": "80", "mode": "host"}]}, "port 80 of the node"),
         ({"ports": [{"target": 80, "published": "80"}]}, ""),

@@ -78,7 +78,7 @@ def test_utf16() -> None:
             "the value of A contains a malformed variable; put it in single quotes to keep it",
         ),
         (b"A=pa${ss?word}", 1, "required variable ss is missing a value"),
-        (b"A=1\nB\0=\0", 2, "has a zero byte, as UTF-16 does; save the file as UTF-8"),
+        (b"A=1\nB\0=\0", 2, "contains a NUL byte and may be UTF-16; save the file as UTF-8"),
         (b"A=1\nB=\xff\n", 2, "is not UTF-8: byte 0xff"),
     ],
     ids=repr,
@@ -96,7 +96,7 @@ def test_raw_format() -> None:
     text = "# c\n A='x' # $B\nGIVEN\nMISSING\n\nC=\n"
     parse_raw_env(text.encode(), variables, _ENVIRONMENT.get)
     assert variables == {"A": "'x' # $B", "GIVEN": "given", "C": ""}
-    with pytest.raises(BadEnvFile, match="not a variable name"):
+    with pytest.raises(BadEnvFile, match="not start with a variable name"):
         parse_raw_env(b"A B=1\n", {}, _ENVIRONMENT.get)
 
 

@@ -250,7 +250,7 @@ def test_broken_utf16() -> None:
         ("a:\n  b: c\n d: e\n", "not indented like the lines above"),
         ("a:\n  - b\n  c: d\n", "not indented like the lines above"),
         ("a: @b\n", "a value that begins with @"),
-        ("a: [b\n", "is not YAML"),
+        ("a: [b\n", "is not valid YAML"),
     ],
 )
 def test_the_cause_is_told_in_the_words_of_the_file(text: str, cause: str) -> None:
@@ -260,4 +260,4 @@ def test_the_cause_is_told_in_the_words_of_the_file(text: str, cause: str) -> No
         read_documents("f", text.encode(), problems, Budget())
     (problem,) = problems.sorted()
     assert cause in problem.message
-    assert bool(problem.hint) == (cause != "is not YAML")
+    assert bool(problem.hint) == (cause != "is not valid YAML")

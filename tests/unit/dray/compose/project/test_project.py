@@ -613,5 +613,5 @@ def test_findings_are_bounded_and_the_rest_is_counted() -> None:
     result = project_of(config)
     assert time.process_time() - started_s < 10
     assert len(result.faults) == 1001
-    assert str(result.faults[-1]) == "and 500 more (correct these first)"
+    assert str(result.faults[-1]) == "and 500 more (fix these first)"
     assert 100 <= len(result.problems) <= 101 + len(affinity)
