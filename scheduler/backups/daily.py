@@ -129,9 +129,9 @@ class DailyBackups:
         duration_ms = round((self._clock.monotonic_s() - started_s) * 1000)
         fields = {"path": str(self._config.folder), "duration_ms": duration_ms}
         if self._last_error:
-            self._log.warning("cluster not saved", error=self._last_error, **fields)
+            self._log.warning("backup failed", error=self._last_error, **fields)
         else:
-            self._log.info("cluster saved", **fields)
+            self._log.info("backup created", **fields)
 
     async def _store_last_error(self) -> None:
         """Write the last backup error, or its absence, to this scheduler's record."""

@@ -136,7 +136,7 @@ class Certificates:
         outcome: IngressKey | DrayError
         try:
             try:
-                pair = await self._issued(request)
+                pair = await self._issue_certificate(request)
                 outcome = IngressKey(
                     request.host, *pair, 0, request.issuer, *validity_period(pair[0])
                 )
@@ -162,7 +162,7 @@ class Certificates:
                 record = deps.sealer.seal_key(outcome)
                 if due_unix_s(record, request) <= now_unix_s:  # it would be ordered again and again
                     late = FailedPrecondition(
-                        "the new certificate has expired already, by the managers' clock"
+                        "the new certificate has already expired according to the managers' clock"
                     )
                     record = _with_failed_attempt(
                         dataclasses.replace(record, failures=old.failures),
@@ -172,13 +172,13 @@ class Certificates:
                     )
             await self._commit_as_leader(Put(ingress_key(request.host), encode(record)))
             if record.problem and record.problem != old.problem:
-                deps.log.warning("no certificate", host=request.host, error=record.problem)
+                deps.log.warning("certificate not issued", host=request.host, error=record.problem)
         except DrayError as error:
             deps.log.warning("certificate not stored", host=request.host, error=str(error))
             return False
         return True
 
-    async def _issued(self, request: RequiredCertificate) -> CertificateAndKey:
+    async def _issue_certificate(self, request: RequiredCertificate) -> CertificateAndKey:
         """Return a new certificate and its key.
 
         Raises:
@@ -195,7 +195,7 @@ class Certificates:
             return issue_local_certificate(authority, request.host, deps.clock.unix_s())
         acme = acme_settings(deps.mirror.snapshot)
         if acme is None:
-            raise Unavailable("the cluster has no proxies any more")
+            raise Unavailable("ingress is no longer enabled")
         await asyncio.to_thread(_import_acme_client)
         from dray.scheduler.ingress.orders import order_certificate
 
@@ -263,7 +263,7 @@ class Certificates:
             waited_s = clock.monotonic_s() - began_at_s
             if not proxies and waited_s >= ALL_PROXIES_TIMEOUT_S:
                 raise Unavailable(
-                    "no machine runs a proxy", hint="see `dray explain dray-ingress/caddy`"
+                    "no node runs an ingress proxy", hint="see `dray explain dray-ingress/caddy`"
                 )
             timeout_s = (
                 ALL_PROXIES_TIMEOUT_S if len(unready) < len(proxies) else FIRST_PROXY_TIMEOUT_S

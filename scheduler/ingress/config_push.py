@@ -109,7 +109,7 @@ def _build_config(snapshot: Snapshot, sealer: Sealer, log: Logger) -> IngressCon
     routes_lost -= len(routes)
     if routes_lost or len(certificates) < len(keys):
         lost = {"routes": routes_lost, "certificates": len(keys) - len(certificates)}
-        log.warning("proxies cannot take all; the largest are left out", **lost)
+        log.warning("proxy config too large; largest entries omitted", **lost)
     return IngressConfig(
         routes,
         certificates,
@@ -136,5 +136,5 @@ def _decrypt_keys(keys: list[IngressKey], sealer: Sealer, log: Logger) -> dict[s
     if damaged and not decrypted:
         raise damaged[0]
     for failure in damaged:
-        log.warning("a certificate is left out", error=str(failure))
+        log.warning("certificate omitted from proxy config", error=str(failure))
     return decrypted

@@ -41,8 +41,8 @@ class DnsRecords:
         """
         if not self._argv:
             raise FailedPrecondition(
-                "a wildcard name is proven by a DNS record: write the command that sets it as "
-                "`acme_dns` into /etc/dray/scheduler.toml of all managers, or name a certificate"
+                "a wildcard name needs a DNS-01 challenge: set the record's command as "
+                "`acme_dns` in /etc/dray/scheduler.toml on all managers, or supply a certificate"
             )
         try:
             failure = await run_and_get_error(

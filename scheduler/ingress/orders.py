@@ -145,7 +145,7 @@ def _find_challenge(authorization: Any, kind: type[challenges.Challenge]) -> Any
         if isinstance(challenge.chall, kind)
     ]
     if not matching:
-        raise FailedPrecondition(f"the authority does not offer the challenge {kind.typ}")
+        raise FailedPrecondition(f"the CA does not offer the {kind.typ} challenge")
     return matching[0]
 
 
@@ -174,11 +174,11 @@ async def _solve_challenge(
                 None,
             )
             raise FailedPrecondition(
-                _describe_error(reason) if reason else "the authority could not verify the name"
+                _describe_error(reason) if reason else "the CA could not verify the name"
             )
         await clock.sleep(POLL_INTERVAL_S)
     raise _non_retryable_timeout_error(
-        f"the authority has not verified the name within {ORDER_TIMEOUT_S:g} s"
+        f"the CA did not verify the name within {ORDER_TIMEOUT_S:g} s"
     )
 
 
@@ -264,7 +264,7 @@ def _describe_error(error: BaseException) -> str:
         case messages.Error(detail=str(detail)):
             text = detail
         case errors.ClientError(args=(requests.Response() as response, *_)):
-            text = f"it answers {response.status_code}"
+            text = f"it responded with HTTP {response.status_code}"
         case OSError(strerror=str(reason)):
             text = reason
     return " ".join(text.split()) or type(error).__name__

@@ -118,7 +118,7 @@ def parse_certificate_secret(content: bytes, host: str, now_unix_s: float) -> Ce
     if not _is_supported_key(key) or any(
         certificate.serial_number <= 0 for certificate in (leaf, *intermediates)
     ):
-        raise InvalidRequest("the secret has a key or certificate of a kind that browsers refuse")
+        raise InvalidRequest("the secret has a key or certificate of a type that browsers reject")
     if not is_its_key:
         raise InvalidRequest("the key in the secret does not match the certificate")
     if len(intermediates) >= _CHAIN_LENGTH_MAX:
@@ -157,5 +157,5 @@ def validity_period(chain: bytes) -> tuple[float, float]:
     try:
         leaf = x509.load_pem_x509_certificates(chain)[0]
     except ValueError as error:
-        raise InvalidRequest("the authority did not send a valid certificate") from error
+        raise InvalidRequest("the CA did not send a valid certificate") from error
     return leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp()

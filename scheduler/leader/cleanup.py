@@ -109,6 +109,6 @@ async def clean_up(store: Store, mirror: Mirror, *, clock: Clock, log: Logger) -
                 deletes = tuple(Delete(key) for key, _ in batch)
                 response = await store.commit(Txn(compares, deletes, applies_once=True))
                 if isinstance(response, Committed):
-                    log.info("leftovers removed", count=len(batch))
+                    log.info("unused keys deleted", count=len(batch))
         except DrayError as error:
-            log.warning("leftovers not removed", error=str(error))
+            log.warning("unused keys not deleted", error=str(error))

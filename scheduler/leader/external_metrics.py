@@ -134,7 +134,7 @@ class ExternalMetrics:
                     measurement.answer = await measure()
             except TimeoutError:
                 measurement.answer = MetricValue(
-                    problem=f"there was no answer within {MEASURE_TIMEOUT_S:g} s"
+                    problem=f"it timed out after {MEASURE_TIMEOUT_S:g} s"
                 )
             except DrayError as error:
                 measurement.answer = MetricValue(problem=str(error))

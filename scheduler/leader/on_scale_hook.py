@@ -67,7 +67,7 @@ class OnScaleHook:
             try:
                 await self._run_command_if_recommended()
             except DrayError as error:
-                self._log.warning("cannot check the need for machines", error=str(error))
+                self._log.warning("cannot check whether to add or remove nodes", error=str(error))
 
     async def _run_command_if_recommended(self) -> None:
         memory, now_s = self._get_leader_state(), self._clock.monotonic_s()
@@ -88,7 +88,7 @@ class OnScaleHook:
         names = [str(service["service"]) for service in recommendation.services]
         names += [str(node["name"]) for node in recommendation.machines]
         reason = f"{'waiting' if recommendation.services else 'idle'}: {', '.join(names[:5])}"
-        message = f"{recommendation.wish} machines wanted ({reason})"
+        message = f"{recommendation.wish} nodes recommended ({reason})"
         level = EventLevel.WARNING if failure else EventLevel.INFO
         message += f"; on_scale failed: {failure}" if failure else ""
         draft = EventDraft(

@@ -67,10 +67,10 @@ async def query_prometheus(
             )
         return await _query_host(url, host, port, target.query)
     if task is None:
-        return MetricValue(problem=f"no replica of {host} serves")
+        return MetricValue(problem=f"no replica of {host} is ready")
     if is_secure:
         return MetricValue(
-            problem=f"services of the project are reached by http: write http://{host}"
+            problem=f"services of the project are reached over HTTP: use http://{host}"
         )
     request = OpenRelay(connect=PortTarget(TaskTarget(task.task.task_id), port))
     async with (
@@ -109,5 +109,5 @@ async def _send_query(url: SplitResult, query: str, transport: Transport) -> Met
     response = await send_request(transport, "GET", path, headers)
     body = await response.read(_RESPONSE_BYTES_MAX + 1)
     if len(body) > _RESPONSE_BYTES_MAX:
-        return MetricValue(problem="the answer is too large for one number")
+        return MetricValue(problem="the response is too large for a single number")
     return parse_prometheus_response(body)

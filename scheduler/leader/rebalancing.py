@@ -77,7 +77,7 @@ class Rebalancing:
             try:
                 await self._plan_and_store_moves()
             except DrayError as error:
-                self._log.warning("nodes are not evened out", error=str(error))
+                self._log.warning("rebalancing step failed", error=str(error))
             pause_s = max(STEP_INTERVAL_S, PAUSE_FACTOR * (self._clock.monotonic_s() - start_s))
 
     async def _plan_and_store_moves(self) -> None:

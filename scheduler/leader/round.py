@@ -348,9 +348,9 @@ class SchedulingLoop:
         for node_id, record in snapshot.nodes.items():
             node, error = observed.nodes.get(node_id), self._node_columns.problems.get(node_id)
             if node is not None and node.unread:
-                reason = f"a report of it cannot be read ({node.unread})"
+                reason = f"one of its reports cannot be read ({node.unread})"
             elif error is not None:
-                reason = f"what it reported makes no sense ({error!r:.200})"
+                reason = f"its reported data is invalid ({error!r:.200})"
             elif node is not None and node.refused:
                 reason = f"it refused its assignment ({node.refused:.200})"
             else:

@@ -73,25 +73,25 @@ def _with_rule(node_class: NodeClass, rule: str, value: str) -> NodeClass:
         case "reserve_pids":
             return replace(node_class, reserve=_with_reserved_pids(reserve, value))
         case _:
-            raise InvalidRequest(f"there is no such rule; valid are {_RULE_NAMES}")
+            raise InvalidRequest(f"unknown rule; the rules are {_RULE_NAMES}")
 
 
 def _parse_percent(text: str) -> int:
     number = text.removesuffix("%")
     if not (number.isascii() and number.isdecimal() and len(number) <= len(str(PERCENT_MAX))):
-        raise InvalidRequest(f"{text!r} is not a whole number of per cent, as 150%")
+        raise InvalidRequest(f"{text!r} is not an integer percentage, such as 150%")
     percent = int(number)
     if not PERCENT_MIN <= percent <= PERCENT_MAX:
         raise InvalidRequest(
-            f"{percent}% is not within {PERCENT_MIN}% (all that there is) to {PERCENT_MAX}%; "
-            "to give out less, reserve some"
+            f"{percent}% is not within {PERCENT_MIN}% (no overcommit) to {PERCENT_MAX}%; "
+            "to offer less, use the reserve_ rules"
         )
     return percent
 
 
 def _with_reserved_pids(reserve: ResourceReservations, text: str) -> ResourceReservations:
     if not (text.isascii() and text.isdecimal() and len(text) <= len(str(PIDS_MAX))):
-        raise InvalidRequest(f"{text!r} is not a whole number")
+        raise InvalidRequest(f"{text!r} is not an integer")
     if int(text) > PIDS_MAX:
         raise InvalidRequest(f"{text} is more than {PIDS_MAX}, the kernel's limit")
     return replace(reserve, pids=int(text))

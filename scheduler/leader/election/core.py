@@ -471,9 +471,9 @@ class ElectionMachine:
 
     def _reason_to_end_term(self, now_s: float) -> str:
         if self._is_stopping:
-            return "the scheduler stops"
+            return "the scheduler is stopping"
         if self._lease is None:
-            return "the lease has ended"
+            return "the lease expired or was revoked"
         if now_s >= self._lease.valid_until_s - STEP_DOWN_MARGIN_S:
             return "the lease could not be renewed"
         if self._highest_epoch > self._epoch:
@@ -483,7 +483,7 @@ class ElectionMachine:
             observed is not None
             and Epoch(observed.generation, observed.revision) < self._highest_store_position
         ):
-            return "the store went back"
+            return "the store's revision went backwards"
         if observed is None or observed.revision < self._epoch.create_revision:
             return ""
         if observed.generation != self._epoch.generation:
@@ -501,7 +501,9 @@ class ElectionMachine:
             self._lease = None
         if self._is_stopping:
             if self._role is Role.FOLLOWING and self._lease is not None:
-                self._request_operation(Revoke(self._lease.lease, "the scheduler stops"), effects)
+                self._request_operation(
+                    Revoke(self._lease.lease, "the scheduler is stopping"), effects
+                )
                 self._lease = None
         elif self._lease is None:
             if now_s >= self._retry_at_s:
@@ -551,7 +553,7 @@ class ElectionMachine:
         if leader.record.scheduler_id == self._config.scheduler_id:
             if Campaign in self._operations_in_flight or self._has_won_without_response(leader):
                 return None
-            reason = "it is an earlier term or life of this scheduler"
+            reason = "it is an earlier term or process of this scheduler"
         return Revoke(LeaseId(leader.record.lease), reason) if reason else None
 
     def _may_campaign(self) -> bool:
@@ -576,13 +578,13 @@ class ElectionMachine:
         if peak.create_revision == RESTORED_REVISION:
             return (
                 f"the store of generation {peak.generation} went back to an earlier revision: it "
-                "was restored from a backup, or is another one"
+                "was restored from a backup, or is a different store"
             )
         # Omit the store's revision, which grows with each write, so that this is logged only once.
         return (
             f"generation {peak.generation}, revision {peak.create_revision} was seen before, which "
             f"this store of generation {observed.generation} has not reached: it was restored "
-            "from a backup, or is another one"
+            "from a backup, or is a different store"
         )
 
     def _request_operation(self, effect: Effect, effects: list[Effect]) -> None:

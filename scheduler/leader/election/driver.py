@@ -73,8 +73,8 @@ EVENTS_MAX: Final = (
 POSITION_SAVE_INTERVAL_S: Final = 30.0  # how often the last seen revision of the store is saved
 REVOKE_TIMEOUT_S: Final = 1.5  # for revoking the lease at shutdown; it expires otherwise
 RESTORE_HINT: Final = (
-    "if etcd was restored from a backup, run `dray init --restored --etcd URL` once; else name the "
-    "right etcd"
+    "if etcd was restored from a backup, run `dray init --restored --etcd URL` once; otherwise "
+    "check the etcd address"
 )
 
 

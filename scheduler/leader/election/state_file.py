@@ -63,13 +63,13 @@ class StateFile:
                 content = _read_if_exists(directory / _STATE_FILE_NAME)
             except BlockingIOError as error:
                 raise FailedPrecondition(
-                    f"another scheduler uses the folder {directory}",
+                    f"another scheduler uses the directory {directory}",
                     hint="give each its own --data",
                 ) from error
             except OSError as error:
                 raise FailedPrecondition(
-                    f"cannot use the folder {directory}: {error.strerror}",
-                    hint="name another with --data",
+                    f"cannot use the directory {directory}: {error.strerror}",
+                    hint="choose another one with --data",
                 ) from error
             if content is None:
                 state_file = cls(directory, SchedulerId(ids.new()), NO_EPOCH, NO_EPOCH, lock)

@@ -59,7 +59,7 @@ class LeaderWitnesses:
             now_s - at_s < REPORT_WINDOW_S for at_s in self._no_response_at_s_by_node.values()
         )
         if count >= self._reporting_nodes_needed():
-            reason = f"its host is silent to {count} nodes"
+            reason = f"{count} nodes get no response from its host"
             self._election.prove_death(StoreRevision(epoch.create_revision), reason)
 
     def _reporting_nodes_needed(self) -> int:

@@ -23,7 +23,7 @@ __all__ = [
 
 MISSED_AFTER_S: Final = 60.0  # leader election takes 15 s at most
 CLOCK_AHEAD_MAX_S: Final = 3_600.0  # a time further ahead came from a wrong clock, and is reset
-_MISSED_REASON: Final = "no scheduler led"
+_MISSED_REASON: Final = "the cluster had no leader"
 _OVERLAP_REASON: Final = "the previous run had not ended"
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple, overload
 
 from dray.model import (
+    Availability,
     GpuRequest,
     NodeCapacity,
     Platform,
@@ -93,7 +94,10 @@ class PlacementNode:
         address: Its IP address; empty: it is not known.
         engine_labels: Labels of its Docker Engine.
         knows_placeholders: It fills in placeholders of tasks.
-        guards_singletons: It ends singletons in time.
+        guards_singletons: It stops singletons before their lease expires.
+        availability: Whether an operator has paused or drained it; only for explanations.
+        not_ready_reason: What else keeps new tasks away, such as "it is down"; only for
+            explanations.
     """
 
     node_id: NodeId
@@ -109,6 +113,8 @@ class PlacementNode:
     engine_labels: StringMap = ()
     knows_placeholders: bool = True
     guards_singletons: bool = True
+    availability: Availability = Availability.ACTIVE
+    not_ready_reason: str = ""
 
 
 class NodeRows(Sequence[PlacementNode]):

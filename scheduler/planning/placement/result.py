@@ -29,6 +29,8 @@ class RefusalReason(enum.Enum):
     """
 
     NOT_READY = "not ready"
+    PAUSED = "paused"
+    DRAINED = "drained"
     PINNED_ELSEWHERE = "a volume's data is on another node"
     HOUSEHOLD = "no room for all services that share volumes"
     CONSTRAINT = "placement constraint"

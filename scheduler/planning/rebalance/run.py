@@ -96,7 +96,7 @@ def advance_rebalancing(context: PlanningContext, node_columns: NodeColumns) -> 
     run = replace(run, ended_unix_s=context.now_unix_s)
     record = replace(record, run=run, node_ids=schedulable_nodes(context))
     return RebalancingStep(
-        record, (_cluster_event(f"rebalancing has ended: {_summarize_run(run)}", "rebalanced"),)
+        record, (_cluster_event(f"rebalancing finished: {_summarize_run(run)}", "rebalanced"),)
     )
 
 
@@ -137,9 +137,7 @@ def _start_automatic_run(
     )
     run, is_waiting = add_next_moves(context, node_columns, run)
     if run.moves or is_waiting:
-        event = _cluster_event(
-            f"tasks are moved to balance the nodes: {cause.value}", "rebalancing"
-        )
+        event = _cluster_event(f"rebalancing started: {cause.value}", "rebalancing")
         return RebalancingStep(replace(record, run=run), (event,))
     record = replace(record, node_ids=schedulable_nodes(context))
     if settings.mode is not RebalanceMode.SUGGEST:
@@ -196,7 +194,7 @@ def _has_replacement_failed(context: PlanningContext, item: AssignedTask) -> boo
 def _summarize_run(run: MovesRun) -> str:
     moved = "1 task has moved" if run.moved == 1 else f"{run.moved} tasks have moved"
     return (
-        f"{moved}; {run.failed} stayed, because their successors did not run"
+        f"{moved}; {run.failed} stayed, because their replacements were unhealthy"
         if run.failed
         else moved
     )

@@ -87,7 +87,9 @@ def _plan_project_removal(
     }
     if left or away:
         where = ", ".join(sorted(context.node_name(node_id) for node_id in {*left, *away}))
-        removals.notes.append(Note(name, f"is removed once its volumes are removed from {where}"))
+        removals.notes.append(
+            Note(name, f"will be removed once its volumes are deleted from {where}")
+        )
     if left:
         context.wake_at(context.now_unix_s + VOLUME_REMOVAL_RETRY_S)
     elif not away:

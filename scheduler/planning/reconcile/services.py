@@ -221,12 +221,14 @@ def _stop_surplus_tasks(
             stay.clear()
     if stay:
         revision = target_record.revision
-        message = f"{len(stay)} of its tasks stop when revision {revision} runs well elsewhere"
+        message = f"{len(stay)} of its tasks stop once revision {revision} is healthy elsewhere"
         plan.notes.append(Note(subject_of(ServiceKey(record.project, record.spec.name)), message))
     if unwanted and record.spec.mode.kind is ServiceModeKind.REPLICATED:
         stay = find_stand_ins(context, wanted, held)
         if stay:
-            message = f"{len(stay)} of its surplus tasks stop when the remaining replicas serve"
+            message = (
+                f"{len(stay)} of its surplus tasks stop once the remaining replicas are healthy"
+            )
             key = ServiceKey(record.project, record.spec.name)
             plan.notes.append(Note(subject_of(key), message))
     is_global = record.spec.mode.kind in GLOBAL_KINDS
@@ -603,7 +605,7 @@ def _new_task_limit(
     if vacant > bound:
         message = (
             f"{vacant - bound} of its {len(wanted)} replicas are not tried yet: the nodes "
-            "have no room for that many"
+            "lack the capacity for that many"
         )
         plan.notes.append(Note(subject_of(ServiceKey(record.project, record.spec.name)), message))
     return bound

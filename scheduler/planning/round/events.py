@@ -9,7 +9,7 @@ from dray.model import EventKind, EventLevel, NodeCondition, SlotKey
 from dray.names import NodeId, slot_name
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.nodes.core.observations import ConditionChange
-from dray.scheduler.planning.placement import Unplaced
+from dray.scheduler.planning.placement import RefusalReason, Unplaced
 from dray.scheduler.planning.reconcile import (
     ActionReason,
     CreateTask,
@@ -17,7 +17,9 @@ from dray.scheduler.planning.reconcile import (
     ForgetTask,
     MoveTask,
     StopTask,
+    subject_of,
 )
+from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
 from dray.scheduler.planning.round.anonymous_volumes import home_nodes
 from dray.scheduler.planning.round.plan import RoundPlan
 from dray.scheduler.planning.round.steps import AddEdit, Step
@@ -36,11 +38,22 @@ _LEVEL_BY_CONDITION: Mapping[NodeCondition, EventLevel] = {
     NodeCondition.UNKNOWN: EventLevel.INFO,
     NodeCondition.DOWN: EventLevel.ERROR,
 }
+_MESSAGE_BY_CONDITION: Mapping[NodeCondition, str] = {
+    NodeCondition.READY: "node {} is ready",
+    NodeCondition.ISOLATED: "node {} is isolated: no other node can reach it",
+    NodeCondition.UNREACHABLE: "node {} is unreachable from the leader, but other nodes reach it",
+    NodeCondition.STALLED: "node {} is stalled: it accepts connections, but does not respond",
+    NodeCondition.AGENT_DOWN: (
+        "the dray daemon on {} is not running, or the host is rebooting; its tasks are kept"
+    ),
+    NodeCondition.DOWN: "node {} is down",
+}
+_LOST_VOLUME_REFUSALS = frozenset({RefusalReason.NOT_READY, RefusalReason.PINNED_ELSEWHERE})
 
 
 def leader_event(scheduler: str, epoch: str) -> EventDraft:
     """Return the event of an election."""
-    message = f"scheduler {scheduler} leads"
+    message = f"scheduler {scheduler} is now the leader"
     fields = (("epoch", epoch),)
     return EventDraft(
         EventKind.LEADER, EventLevel.INFO, f"scheduler {scheduler}", message, "elected", fields
@@ -50,7 +63,7 @@ def leader_event(scheduler: str, epoch: str) -> EventDraft:
 def failure_event(failure: Failure) -> EventDraft:
     """Return the event of a project that cannot be planned."""
     error = failure.error
-    message = f"project {failure.project} keeps running unchanged: planning it fails: {error!r}"
+    message = f"project {failure.project} keeps running unchanged: planning failed: {error!r}"
     return EventDraft(
         EventKind.PROJECT, EventLevel.ERROR, failure.project, message, "planning failed"
     )
@@ -69,7 +82,7 @@ def condition_events(
             EventKind.NODE,
             _LEVEL_BY_CONDITION.get(change.after, EventLevel.WARNING),
             f"node {record.name}",
-            f"node {record.name} is {after}",
+            _MESSAGE_BY_CONDITION[change.after].format(record.name),
             f"node {after}",
             (("before", change.before.name.lower()),),
         )
@@ -131,8 +144,13 @@ def pending_reasons_and_events(
     """
     pending: dict[SlotKey, str] = {}
     drafts: list[EventDraft] = []
+    lost_volumes: dict[str, list[str]] = {}
+    for note in round_plan.plan.notes:
+        if RECOVER_COMMAND in note.message:
+            lost_volumes.setdefault(note.subject, []).append(note.message)
     for unplaced in round_plan.placement.unplaced:
-        reason = _pending_reason(unplaced)
+        notes = lost_volumes.get(subject_of(unplaced.slots[0].service_key), ())
+        reason = _pending_reason(unplaced, notes)
         fresh = [slot for slot in unplaced.slots if last_reasons.get(slot) != reason]
         pending.update(dict.fromkeys(unplaced.slots, reason))
         if fresh:
@@ -151,7 +169,11 @@ def pending_reasons_and_events(
     return pending, drafts
 
 
-def _pending_reason(unplaced: Unplaced) -> str:
+def _pending_reason(unplaced: Unplaced, lost_volume_notes: Sequence[str]) -> str:
+    """Return why slots have no node; a lost volume is a more useful cause than the refusals."""
+    nearest = unplaced.nearest
+    if lost_volume_notes and nearest is not None and nearest.reason in _LOST_VOLUME_REFUSALS:
+        return "; ".join(lost_volume_notes)
     if unplaced.advice:
         return unplaced.advice
     if not unplaced.refusals:

@@ -114,7 +114,7 @@ class FailingProjects:
 def _describe_failure(error: Exception) -> str:
     text = " ".join(str(error).split())[:_ERROR_CHARS_MAX]
     summary = f"{type(error).__name__}: {text}" if text else type(error).__name__
-    return f"keeps running unchanged: planning it fails ({summary}); the leader's log has the trace"
+    return f"keeps running unchanged: planning failed ({summary}); the leader logs the traceback"
 
 
 def _services_of_project(project: str, snapshot: Snapshot) -> dict[ServiceKey, ServiceRecord]:

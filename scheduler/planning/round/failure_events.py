@@ -58,8 +58,8 @@ class _Problem(enum.Enum):
 
 _PHRASE_BY_PROBLEM: Final[Mapping[_Problem, str]] = {
     _Problem.FAILED: "failed",
-    _Problem.REJECTED: "was refused by the engine",
-    _Problem.IMAGE: "has no image yet",
+    _Problem.REJECTED: "was rejected by the Docker Engine",
+    _Problem.IMAGE: "cannot pull its image",
     _Problem.UNHEALTHY: "is unhealthy",
     _Problem.CRASH_LOOP: "is in a crash loop",
 }

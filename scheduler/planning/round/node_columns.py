@@ -35,7 +35,7 @@ from dray.scheduler.planning.placement import (
     update_view,
 )
 from dray.scheduler.planning.reconcile import ActionReason, CreateTask, MoveTask, Observed
-from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new
+from dray.scheduler.planning.reconcile.inputs.accepting_nodes import accepts_new, not_ready_reason
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["NodeColumns", "build_task_groups"]
@@ -54,6 +54,7 @@ class _RowInputs:
     record: NodeRecord
     info: NodeInfo | None
     accepts_new: bool
+    not_ready_reason: str
     assignment: Assignment | None
 
 
@@ -85,10 +86,12 @@ class NodeColumns:
         fresh: dict[NodeId, _RowInputs] = {}
         for node_id, record in snapshot.nodes.items():
             node = observed.nodes.get(node_id)
+            is_schedulable = accepts_new(snapshot, observed, node_id)
             inputs = _RowInputs(
                 record,
                 None if node is None else node.info,
-                accepts_new(snapshot, observed, node_id),
+                is_schedulable,
+                "" if is_schedulable else not_ready_reason(snapshot, observed, node_id),
                 snapshot.assignments.get(node_id),
             )
             if not _are_inputs_unchanged(self._inputs_by_node.get(node_id), inputs):
@@ -159,7 +162,13 @@ class NodeColumns:
         if not isinstance(alone, Exception):
             return alone
         self.problems[record.node_id] = alone
-        return PlacementNode(record.node_id, record.name, _UNKNOWN_CAPACITY, accepts_new=False)
+        return PlacementNode(
+            record.node_id,
+            record.name,
+            _UNKNOWN_CAPACITY,
+            accepts_new=False,
+            not_ready_reason="its reported data is invalid",
+        )
 
 
 def build_task_groups(
@@ -227,6 +236,7 @@ def _are_inputs_unchanged(before: _RowInputs | None, now: _RowInputs) -> bool:
         before is not None
         and before.assignment is now.assignment
         and before.accepts_new is now.accepts_new
+        and before.not_ready_reason == now.not_ready_reason
         and (before.record is now.record or before.record == now.record)
         and (before.info is now.info or before.info == now.info)
     )
@@ -248,6 +258,8 @@ def _build_placement_node(snapshot: Snapshot, inputs: _RowInputs) -> PlacementNo
         () if info is None else info.engine_labels,
         knows_placeholders=info is None or info.knows_placeholders,
         guards_singletons=info is None or info.guards_singletons,
+        availability=inputs.record.availability,
+        not_ready_reason=inputs.not_ready_reason,
     )
 
 

@@ -92,7 +92,10 @@ def fall_back_to_stop_first(
         subject_of(slot.service_key): refused[slot].refusals[0].reason.value for slot in converted
     }
     new_notes = tuple(
-        Note(subject, f"the update stops old tasks first: there is no room for both ({reason})")
+        Note(
+            subject,
+            f"the update stops old tasks first: old and new do not both fit ({reason})",
+        )
         for subject, reason in notes.items()
     )
     actions = tuple(converted.get(action.slot, action) for action in plan.actions)

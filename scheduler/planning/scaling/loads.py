@@ -59,7 +59,8 @@ def recommend_replicas(
         recommendations.append(_recommend_from_metric("connections", goal, total, replicas))
     if goal := autoscale.requests_target:
         counted = MetricValue(
-            requests_per_s, "" if requests_per_s is not None else "no proxy reports"
+            requests_per_s,
+            "" if requests_per_s is not None else "no ingress proxy has reported yet",
         )
         recommendations.append(_recommend_from_metric("requests", goal, counted, replicas))
     for target, setting in (("prometheus", autoscale.prometheus), ("queue", autoscale.queue)):

@@ -37,7 +37,7 @@ def parse_prometheus_response(body: bytes) -> MetricValue:
             result = result[0]["value"]
         return _parse_number(str(result[1]))
     except (ValueError, LookupError, TypeError, RecursionError):
-        return MetricValue(problem="the answer is not a number from Prometheus")
+        return MetricValue(problem="the response is not a number from Prometheus")
 
 
 def parse_queue_output(output: bytes, exit_code: int | None) -> MetricValue:
@@ -45,7 +45,7 @@ def parse_queue_output(output: bytes, exit_code: int | None) -> MetricValue:
     text = output.decode(errors="replace").strip()
     if exit_code:
         detail = f": {text[:QUOTED_CHARS_MAX]}" if text else ""
-        return MetricValue(problem=f"the command ended with exit code {exit_code}{detail}")
+        return MetricValue(problem=f"the command failed with exit code {exit_code}{detail}")
     return _parse_number(text)
 
 

@@ -211,7 +211,7 @@ async def explained(client: Client) -> ExplainServiceResponse:
 
 
 async def test_what_is_pending_is_explained_node_by_node() -> None:
-    """Each node says with numbers what it lacks; an unready one says that."""
+    """Each node says with numbers what it lacks; a paused one says so."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
         await client.update_node("n2", availability=Availability.PAUSE)
@@ -221,7 +221,7 @@ async def test_what_is_pending_is_explained_node_by_node() -> None:
         (pending,) = reply.pending
         by_node = {refusal.node: refusal.reasons for refusal in pending.nodes}
         assert by_node["n1"] == ("memory: needs 64GiB, free 8GiB of 8GiB",)
-        assert "not ready" in by_node["n2"]
+        assert by_node["n2"] == ("paused", *by_node["n1"])
         assert pending.smallest_change
 
 

@@ -377,8 +377,8 @@ def test_a_singleton_is_replaced_when_its_last_grant_has_run_out(condition: Node
     plan = world.plan()
     assert plan.actions == ()
     assert [note.message for note in plan.notes] == [
-        f"node n{home} is out of reach and may run the task until 00:25:00 UTC: no other one "
-        "starts before"
+        f"node n{home} is unreachable and may run the task until 00:25:00 UTC: no replacement "
+        "starts before then"
     ]
     world.now_unix_s = until_unix_s
     (move,) = world.plan().actions

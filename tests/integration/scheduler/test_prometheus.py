@@ -87,6 +87,6 @@ async def test_a_service_of_the_project_is_asked_in_its_container() -> None:
         )
         for name in ("prometheus", "new")
     ]
-    assert answers == [MetricValue(7.0), MetricValue(problem="no replica of new serves")]
+    assert answers == [MetricValue(7.0), MetricValue(problem="no replica of new is ready")]
     assert relays.asked == [(TASK.task.task_id, 9090)]
     assert relays.sent.startswith(b"GET /api/v1/query?query=up HTTP/1.1\r\nHost: prometheus:9090")

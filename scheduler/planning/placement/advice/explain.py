@@ -36,7 +36,7 @@ __all__ = ["explain"]
 
 _MIB: Final = 1024**2
 _LABEL_VALUES_SHOWN_MAX: Final = 5  # of a label, in a sentence
-_NEEDS_LARGER_NODE: Final = "only a node with more"
+_NEEDS_LARGER_NODE: Final = "only a node with more free capacity"
 _RESERVATIONS_KEY: Final = "deploy.resources.reservations"
 
 
@@ -54,12 +54,10 @@ def explain(
     nodes = placement_state.view.nodes
     reasons, counts = first_reasons(masks, len(nodes))
     if not nodes:
-        return Unplaced(slots, (), None, "the cluster has no nodes: add one with dray node run")
+        return Unplaced(slots, (), None, "the cluster has no nodes: add one with `dray join`")
     summary = ", ".join(f"{count.reason.value} ({count.nodes})" for count in counts)
     of_nodes = "the only node" if len(nodes) == 1 else f"all {len(nodes)} nodes"
-    nearest = _find_closest_fitting_node(
-        placement_state, placement_state.ask(group), masks, reasons
-    )
+    nearest = _find_closest_fitting_node(placement_state, group, masks, reasons)
     change = _suggest_change(placement_state, group, masks, nearest, len(slots))
     advice = (
         f"{group.service.service} was refused by {of_nodes}: {summary}. {nearest.name} {change}"
@@ -73,11 +71,15 @@ def explain(
 
 def _find_closest_fitting_node(
     placement_state: PlacementState,
-    request: TaskRequest,
+    group: TaskGroup,
     masks: list[Mask],
     reasons: NDArray[np.int64],
 ) -> NearestNode:
-    """Return the node that fails the fewest conditions, then has the smallest shortage."""
+    """Return the node that fails the fewest conditions, then has the smallest shortage.
+
+    For a pinned group it is always its own node, since no change would let another one take it.
+    """
+    request = placement_state.ask(group)
     n_nodes = len(placement_state.view.nodes)
     failed = np.zeros(n_nodes, dtype=np.int64)
     for reason, mask in masks:
@@ -85,6 +87,8 @@ def _find_closest_fitting_node(
             failed += ~mask
     lacking = _relative_shortage(placement_state, request)
     row = int(np.lexsort((lacking, failed))[0])
+    if group.pinned_to is not None:
+        row = placement_state.view.rows.get(group.pinned_to, row)
     shortages = _resource_shortages(placement_state, request, row)
     first = list(RefusalReason)[int(reasons[row])] if failed[row] else None
     node = placement_state.view.nodes[row]
@@ -161,7 +165,7 @@ def _suggest_change(
         reduction = _suggest_smaller_reservation(placement_state, group, masks, nearest, waiting)
         return f"comes closest: it has {lacks}; {reduction}"
     if nearest.reason is None:
-        return "would fit, but the project is placed whole or not at all (x-dray.gang)"
+        return "would fit, but x-dray.gang requires all of the project's tasks to fit at once"
     if nearest.reason is RefusalReason.REPLICAS_PER_NODE:
         have = placement_state.replicas[group.service].get(
             placement_state.view.rows[node.node_id], 0
@@ -210,16 +214,16 @@ def _format_shortage(shortage: Shortage) -> str:
     match shortage.reason:
         case RefusalReason.CPU:
             free, requested = format_cpus(shortage.free), format_cpus(shortage.asked)
-            return f"{free} of {requested} CPUs free"
+            return f"{free} {'CPU' if free == '1' else 'CPUs'} free (needs {requested})"
         case RefusalReason.MEMORY | RefusalReason.DISK:
             free, requested = _format_size(shortage.free), format_bytes(shortage.asked)
-            return f"{free} of {requested} {shortage.reason.value} free"
+            return f"{free} {shortage.reason.value} free (needs {requested})"
         case RefusalReason.GPU:
-            requested = format_cpus(shortage.asked)
-            return f"{format_cpus(shortage.free)} of {requested} GPUs free for it"
+            free, requested = format_cpus(shortage.free), format_cpus(shortage.asked)
+            return f"{free} suitable {'GPU' if free == '1' else 'GPUs'} free (needs {requested})"
         case _:
             name = shortage.kind or shortage.reason.value
-            return f"{shortage.free} of {shortage.asked} {name} free"
+            return f"{shortage.free} {name} free (needs {shortage.asked})"
 
 
 def _format_reservation(shortage: Shortage, amount: int) -> str:
@@ -258,12 +262,12 @@ def _describe_failed_condition(
             return f"it is tainted; x-dray.tolerations: [{taints}] would tolerate it"
         case RefusalReason.PLATFORM:
             platform = f"{node.platform.os}/{node.platform.architecture}"
-            return f"it is {platform}; an image for it, and platform: {platform}, would run there"
+            return f"it is {platform}; use an image for it, and set platform: {platform}"
         case RefusalReason.RELEASE:
-            lacks = "guard singletons" if group.spec.dray.singleton else "fill in {{…}}"
+            lacks = "run singletons" if group.spec.dray.singleton else "expand {{…}} placeholders"
             return f"it runs an older release, which cannot {lacks}; upgrade dray there"
         case RefusalReason.PINNED_ELSEWHERE if group.spec.mode.kind in GLOBAL_KINDS:
-            return "this task belongs to another node: every node has one of its own"
+            return "this task of a global service belongs to another node"
         case RefusalReason.PINNED_ELSEWHERE if _is_excluded_by_data(group, node):
             return _describe_data_exclusion(group)
         case RefusalReason.PINNED_ELSEWHERE if group.household is not None:
@@ -271,9 +275,7 @@ def _describe_failed_condition(
         case RefusalReason.HOUSEHOLD:
             assert group.household is not None
             names = ", ".join(service.service for service, _, _ in group.household.tasks)
-            return (
-                f"it has no room for all the services that share volumes and need one node: {names}"
-            )
+            return f"it lacks the capacity for all services that share volumes: {names}"
         case RefusalReason.PINNED_ELSEWHERE:
             return "it does not have the volume's data; see `dray volume ls`"
         case RefusalReason.AFFINITY:
@@ -281,13 +283,15 @@ def _describe_failed_condition(
         case RefusalReason.PORT:
             ports = ", ".join(str(use.first) for use in placement_state.ask(group).ports)
             return (
-                f"one of its host ports is taken (ports in mode: host: {ports}); mode: ingress "
-                "shares ports"
+                f"a host port is already in use (the service needs {ports}); mode: ingress "
+                "lets tasks share a port"
             )
         case RefusalReason.TASKS:
-            return "its subnet has no address left; add a node"
+            return "its subnet has no free address; add a node"
         case RefusalReason.NOT_READY:
-            return "it takes no new tasks at the moment; `dray node ls` shows why"
+            return f"{node.not_ready_reason or 'it is not ready'}; see `dray node ls`"
+        case RefusalReason.PAUSED | RefusalReason.DRAINED:
+            return f"it is {reason.value}; run `dray node activate {node.name}`"
         case RefusalReason.PREFERENCE:
             return (
                 "a spread in deploy.placement.preferences uses an attribute that nodes do not have"
@@ -338,7 +342,7 @@ def _describe_failed_constraints(
         )
         change = _suggest_constraint_fix(node, constraint, node_value)
         reasons.append(f"{text} does not match (nodes have {names or 'no such label'}); {change}")
-    return f"of deploy.placement.constraints, {' and '.join(reasons)}"
+    return f"in deploy.placement.constraints, {' and '.join(reasons)}"
 
 
 def _suggest_constraint_fix(
@@ -352,10 +356,10 @@ def _suggest_constraint_fix(
         node_value: The node's value; None: it has no such label.
     """
     if constraint.op is ConstraintOp.NOT_EQUAL:
-        return "without it the service would fit"
+        return "remove this constraint to allow it"
     name = attribute_name(constraint.key)
     if name == "node.role" and not node.is_manager:
-        return "managers are the nodes whose machine runs a scheduler"
+        return "only nodes that run a scheduler are managers"
     if node_value is not None:
         return f"{constraint.key} == {node_value} would match"
     if name.startswith(ENGINE_LABELS):

@@ -8,6 +8,7 @@ free. Only one resource is changed; all other conditions stay.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -240,23 +241,24 @@ def _replaceable_tasks(
 
     As int64[n_nodes] and int64[n_nodes, n_resources]. Running tasks are left out if a new task
     starts before the old one ends, since their room does not help then; all are left out if the
-    service has GPUs. Tasks placed in this round always count.
+    service has GPUs. Tasks placed in this round always count. Tasks that are leaving never do: the
+    pending tasks are their replacements.
     """
     counts = np.zeros(len(placement_state.view.nodes), dtype=np.int64)
     returned = np.zeros((len(counts), len(placement_state.view.resources)), dtype=np.int64)
     if group.spec.task.reservations.gpu is not None:
         return counts, returned
     stays = group.spec.update.order is UpdateOrder.START_FIRST
+    leaving = Counter(group.leaving)
     for row, count in placement_state.replicas[group.service].items():
-        run = [
-            running
-            for running in placement_state.view.nodes[row].running
-            if running.service == group.service
-        ]
+        node = placement_state.view.nodes[row]
+        run = [running for running in node.running if running.service == group.service]
         placed = max(count - sum(tasks.count for tasks in run), 0)
         counts[row], returned[row] = placed, placed * request.amounts
+        moving = max(leaving[node.node_id] - sum(tasks.ending for tasks in run), 0)
         for tasks in () if stays else run:
-            left = tasks.count - tasks.ending
+            live = tasks.count - tasks.ending
+            left, moving = max(live - moving, 0), max(moving - live, 0)
             counts[row] += left
             returned[row] += left * reservation_row(
                 tasks.reservations, placement_state.view.resources

@@ -375,6 +375,7 @@ def _attribute_fingerprint(node: PlacementNode) -> tuple[object, ...]:
         node.engine_labels,
         node.knows_placeholders,
         node.guards_singletons,
+        node.availability,
     )
 
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from dray.model import Availability
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cluster import ClusterView
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
 from dray.scheduler.planning.placement.constraints.affinity import (
     evaluate_affinities,
@@ -37,7 +39,7 @@ def condition_masks(
 ) -> list[Mask]:
     """Return every condition that nodes must meet now to take one task of the group."""
     view = placement_state.view
-    masks: list[Mask] = [(RefusalReason.NOT_READY, view.accepts_new)]
+    masks = _schedulability_masks(view)
     if group.pinned_to is not None:
         pinned = np.zeros(len(view.nodes), dtype=np.bool_)
         if group.pinned_to in view.rows:
@@ -59,6 +61,24 @@ def condition_masks(
         enough = devices_fit(devices, request.gpu.count, request.gpu.millis_per_gpu)
         masks.append((RefusalReason.GPU, enough))
     return masks
+
+
+def _schedulability_masks(view: ClusterView) -> list[Mask]:
+    """Split `accepts_new` by cause, so that a healthy paused node is not called "not ready"."""
+    unpaused = view.attributes.mask(
+        "unpaused", lambda node: node.availability is not Availability.PAUSE
+    )
+    undrained = view.attributes.mask(
+        "undrained", lambda node: node.availability is not Availability.DRAIN
+    )
+    ready = view.accepts_new.copy()
+    for row in np.flatnonzero(~(unpaused & undrained)).tolist():
+        ready[row] = not view.nodes[row].not_ready_reason
+    return [
+        (RefusalReason.NOT_READY, ready),
+        (RefusalReason.PAUSED, unpaused),
+        (RefusalReason.DRAINED, undrained),
+    ]
 
 
 def _masks_from_other_tasks(

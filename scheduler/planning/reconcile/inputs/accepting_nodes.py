@@ -10,23 +10,44 @@ from dray.scheduler.planning.reconcile.damage import has_damaged_assignment
 from dray.scheduler.planning.reconcile.inputs.observed import Observed
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["accepts_new"]
+__all__ = ["accepts_new", "not_ready_reason"]
 
-_BLOCKING_FAULTS: Final = frozenset(
-    {FaultKind.DISK_FULL, FaultKind.INODES_LOW, FaultKind.DOCKER_AWAY}
-)
+_REASON_BY_CONDITION: Final = {
+    NodeCondition.ISOLATED: "no other node can reach it",
+    NodeCondition.UNREACHABLE: "the leader cannot reach it",
+    NodeCondition.STALLED: "it does not respond",
+    NodeCondition.AGENT_DOWN: "its dray daemon is not running",
+    NodeCondition.DOWN: "it is down",
+    NodeCondition.UNKNOWN: "it is not connected to the leader",
+}
+_REASON_BY_BLOCKING_FAULT: Final = {
+    FaultKind.DISK_FULL: "its disk is full",
+    FaultKind.INODES_LOW: "its disk is running out of inodes",
+    FaultKind.DOCKER_AWAY: "its Docker Engine does not respond",
+}
 
 
 def accepts_new(snapshot: Snapshot, observed: Observed, node_id: NodeId) -> bool:
     """Return whether a node may get new tasks, by its condition, availability and faults."""
-    record, node = snapshot.nodes.get(node_id), observed.nodes.get(node_id)
-    return (
-        record is not None
-        and node is not None
-        and record.availability is Availability.ACTIVE
-        and node.condition is NodeCondition.READY
-        and not node.is_leaving
-        and not node.unread
-        and not has_damaged_assignment(snapshot, node_id)
-        and not any(fault.kind in _BLOCKING_FAULTS for fault in node.faults)
-    )
+    record = snapshot.nodes.get(node_id)
+    is_active = record is not None and record.availability is Availability.ACTIVE
+    return is_active and not not_ready_reason(snapshot, observed, node_id)
+
+
+def not_ready_reason(snapshot: Snapshot, observed: Observed, node_id: NodeId) -> str:
+    """Return why a node could not take new tasks even if it were active; empty: it could."""
+    node = observed.nodes.get(node_id)
+    if node is None:
+        return _REASON_BY_CONDITION[NodeCondition.UNKNOWN]
+    if node.condition is not NodeCondition.READY:
+        return _REASON_BY_CONDITION[node.condition]
+    if node.is_leaving:
+        return "it is leaving the cluster"
+    if node.unread:
+        return "the leader cannot read its reports"
+    if has_damaged_assignment(snapshot, node_id):
+        return "its stored assignment cannot be read"
+    for fault in node.faults:
+        if reason := _REASON_BY_BLOCKING_FAULT.get(fault.kind):
+            return reason
+    return ""

@@ -20,6 +20,6 @@ def singleton_wait_messages(context: PlanningContext, key: ServiceKey) -> Iterat
                 until = datetime.fromtimestamp(node.lapses_unix_s, UTC)
                 name = context.node_name(item.node_id)
                 yield (
-                    f"node {name} is out of reach and may run the task until {until:%H:%M:%S} UTC: "
-                    "no other one starts before"
+                    f"node {name} is unreachable and may run the task until {until:%H:%M:%S} UTC: "
+                    "no replacement starts before then"
                 )

@@ -85,7 +85,7 @@ async def test_no_certificate_is_ordered_twice_while_the_store_takes_none(
         issued.append(asked.host)
         return issue_local_certificate(Authority.new(clock.unix_s()), asked.host, clock.unix_s())
 
-    monkeypatch.setattr(Certificates, "_issued", issue)
+    monkeypatch.setattr(Certificates, "_issue_certificate", issue)
     running = asyncio.create_task(Certificates(_around(store, mirror, clock)).run())
     await clock.advance(20.0)
     assert not mirror.snapshot.ingress_keys

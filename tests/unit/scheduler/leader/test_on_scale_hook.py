@@ -44,7 +44,7 @@ class Minute(SystemClock):
 @pytest.mark.parametrize(
     ("script", "level", "text"),
     [
-        ("cat >$0", EventLevel.INFO, "more machines wanted"),
+        ("cat >$0", EventLevel.INFO, "more nodes recommended"),
         ("cat >$0; echo no money >&2; exit 3", EventLevel.WARNING, "no money"),
     ],
 )

@@ -153,10 +153,13 @@ def test_a_late_answer_never_shortens_the_lease() -> None:
 
 
 def test_the_term_ends_when_the_lease_is_gone() -> None:
-    """The store says that the lease has ended: somebody revoked it."""
+    """The store says that the lease expired or was revoked: somebody revoked it."""
     rig = Rig()
     rig.lead()
-    assert rig.tell(LeaseEnded(LEASE)) == [EndTerm("the lease has ended"), Grant(TTL_S)]
+    assert rig.tell(LeaseEnded(LEASE)) == [
+        EndTerm("the lease expired or was revoked"),
+        Grant(TTL_S),
+    ]
 
 
 def test_the_term_ends_when_the_key_is_gone_or_anothers() -> None:
@@ -258,7 +261,7 @@ def test_an_earlier_life_of_this_scheduler_is_dead() -> None:
     rig = Rig()
     earlier = leader(ME, lease=OTHER_LEASE)
     effects = rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(earlier))
-    revoke = Revoke(OTHER_LEASE, "it is an earlier term or life of this scheduler")
+    revoke = Revoke(OTHER_LEASE, "it is an earlier term or process of this scheduler")
     assert effects == [Grant(TTL_S), PersistEpoch(Epoch(1, 50)), revoke]
 
 
@@ -279,8 +282,8 @@ def test_a_scheduler_that_stops_gives_its_lease_back() -> None:
     """The term ends first, then the lease goes, and the key with it, at once."""
     rig = Rig()
     rig.lead()
-    assert rig.tell(Stopping()) == [EndTerm("the scheduler stops")]
-    assert rig.tell(TermEnded()) == [Revoke(LEASE, "the scheduler stops")]
+    assert rig.tell(Stopping()) == [EndTerm("the scheduler is stopping")]
+    assert rig.tell(TermEnded()) == [Revoke(LEASE, "the scheduler is stopping")]
     assert rig.pass_time(60.0) == []
     assert rig.machine.wake_at_s is None
 
@@ -289,7 +292,9 @@ def test_a_lease_that_comes_while_stopping_is_given_back() -> None:
     """Nothing is left behind."""
     rig = Rig()
     rig.tell(Tick(), Stopping())
-    assert rig.tell(LeaseGranted(LEASE, TTL_S, START_S)) == [Revoke(LEASE, "the scheduler stops")]
+    assert rig.tell(LeaseGranted(LEASE, TTL_S, START_S)) == [
+        Revoke(LEASE, "the scheduler is stopping")
+    ]
 
 
 def test_a_victory_with_a_lease_that_is_gone_is_none() -> None:
@@ -311,7 +316,7 @@ def test_a_leader_whose_store_went_back_leads_no_longer() -> None:
     mine = leader(ME, lease=LEASE, created=61)
     assert rig.tell(seen(mine, revision=90)) == []
     effects = rig.tell(seen(mine, revision=80))
-    assert effects == [PersistEpoch(Epoch(1, 61)), EndTerm("the store went back")]
+    assert effects == [PersistEpoch(Epoch(1, 61)), EndTerm("the store's revision went backwards")]
     revoke, _ = rig.tell(TermEnded())
     assert isinstance(revoke, Revoke)
     effects = rig.tell(Revoked(), LeaseGranted(NEXT_LEASE, TTL_S, START_S), seen(revision=81))

@@ -56,4 +56,4 @@ async def test_three_nodes_at_about_the_same_time_are_a_proof() -> None:
     snapshot.node_verdicts = {node_id(2): NodeVerdict(node_id(2), 1.0)}
     assert say(4) == []
     snapshot.node_verdicts |= {node_id(1): NodeVerdict(node_id(1), 1.0)}
-    assert say(4) == ["its host is silent to 2 nodes"]
+    assert say(4) == ["2 nodes get no response from its host"]

@@ -263,9 +263,9 @@ def test_a_gang_that_is_given_up_is_explained() -> None:
     ]
     first, second = place(cluster_view([a_placement_node(1)]), groups).unplaced
     assert "x-dray.gang" in first.advice
-    assert "4 of 8 CPUs" in second.advice
+    assert "4 CPUs free (needs 8)" in second.advice
 
 
 def test_an_empty_cluster_is_said_to_be_empty() -> None:
     """Without nodes there is a next step all the same."""
-    assert "dray node run" in refused([], a_group()).advice
+    assert "dray join" in refused([], a_group()).advice

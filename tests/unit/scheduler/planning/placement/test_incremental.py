@@ -73,8 +73,13 @@ def assert_same(view: ClusterView, other: ClusterView) -> None:
     assert view.nodes == other.nodes
     for name in ("capacity", "free", "gpu_free", "gpu_model", "accepts_new"):
         assert np.array_equal(getattr(view, name), getattr(other, name)), name
-    for name in ("rows", "resources", "replicas", "services", "ports", "kinds", "tasks"):
-        assert getattr(view, name) == getattr(other, name), name
+    assert view.rows == other.rows
+    assert view.resources == other.resources
+    assert view.replicas == other.replicas
+    assert view.services == other.services
+    assert view.ports == other.ports
+    assert view.kinds == other.kinds
+    assert view.tasks == other.tasks
 
 
 changes = st.tuples(

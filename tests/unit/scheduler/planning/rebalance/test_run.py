@@ -194,7 +194,7 @@ def test_a_successor_that_fails_ends_and_its_service_is_left_alone() -> None:
     assert over.record.run is not None
     assert (over.record.run.failed, over.record.run.moved) == (1, 0)
     assert over.record.run.ended_unix_s == NOW_S
-    assert over.events[0].message.endswith("1 stayed, because their successors did not run")
+    assert over.events[0].message.endswith("1 stayed, because their replacements were unhealthy")
 
 
 def test_a_run_that_is_stopped_finishes_what_is_on_the_move() -> None:

@@ -50,11 +50,11 @@ def told(
         ),
         (
             a_report(1, AttemptState.REJECTED, reason="no such runtime"),
-            "shop/web.1 was refused by the engine: no such runtime",
+            "shop/web.1 was rejected by the Docker Engine: no such runtime",
         ),
         (
             a_report(1, AttemptState.PULLING, reason="manifest unknown"),
-            "shop/web.1 has no image yet: manifest unknown",
+            "shop/web.1 cannot pull its image: manifest unknown",
         ),
         (
             a_report(1, AttemptState.RUNNING, health=Health.UNHEALTHY, reason="502"),

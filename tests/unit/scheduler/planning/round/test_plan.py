@@ -345,7 +345,7 @@ def test_an_update_that_only_waits_for_its_own_old_task_stops_that_first(
     leader.ask(a_record(a_service(replicas=2, update=policy, image="web:2", **change), revision=2))
     planned = leader.round()
     told = [note.message for note in planned.plan.notes]
-    assert told == [f"the update stops old tasks first: there is no room for both ({why})"]
+    assert told == [f"the update stops old tasks first: old and new do not both fit ({why})"]
     assert leader.running("web") == [2]
     for _ in range(2 * ROUNDS):
         leader.round()
