@@ -546,8 +546,8 @@ def _fit_counts(
     for column in request.columns:
         if column != TASKS_COLUMN:
             have = free[:, column]
-            state = np.where(have == UNLIMITED, UNLIMITED, have // request.amounts[column])
-            np.minimum(most, state, out=most)
+            fitting = np.where(have == UNLIMITED, UNLIMITED, have // request.amounts[column])
+            np.minimum(most, fitting, out=most)
     if request.gpu is not None:
         devices = np.maximum(board.usable_devices(request, rows), 0)
         if request.gpu.millis_per_gpu == GPU_MILLIS_WHOLE:
@@ -620,9 +620,9 @@ def _score_successive_tasks(
             steps[block] = board.spread_loss(request, at, board.free[at] - taken * request.amounts)
             continue
         devices = board.gpu_free[at]
-        state = board.room[at] - taken * scored
-        after = board.worth(at, state - scored, devices)
-        steps[block] = steps_lost(board.worth(at, state, devices), after)
+        free = board.room[at] - taken * scored
+        after = board.worth(at, free - scored, devices)
+        steps[block] = steps_lost(board.worth(at, free, devices), after)
     return steps
 
 

@@ -173,16 +173,24 @@ class NodeRanking:
     """Ranks of one kind of task.
 
     Attributes:
-        ask: The task.
-        scored: float64[n_scored], its amounts of the scored resources.
-        allowed: bool[n_nodes], where it may run at all.
+        request: The task.
+        scored_amounts: float64[n_scored], its amounts of the scored resources.
+        allowed_nodes: bool[n_nodes], where it may run at all.
         ranks: int64[n_nodes]; `INFEASIBLE_RANK` where they are stale.
-        after: float64[n_nodes], the value of each node after it has taken one.
+        value_after_task: float64[n_nodes], the value of each node after it has taken one.
         is_stale: bool[n_nodes], where the node has changed and has no rank yet.
-        seen: Position in the room's log up to which the ranks are current.
+        applied_change_count: How many entries of the changed-rows log the ranks reflect.
     """
 
-    __slots__ = ("after", "allowed", "ask", "is_stale", "ranks", "scored", "seen")
+    __slots__ = (
+        "allowed_nodes",
+        "applied_change_count",
+        "is_stale",
+        "ranks",
+        "request",
+        "scored_amounts",
+        "value_after_task",
+    )
 
     def __init__(
         self,
@@ -194,13 +202,13 @@ class NodeRanking:
         is_stale: NDArray[np.bool_],
     ) -> None:
         """Keep the columns; they are changed in place."""
-        self.ask = request
-        self.scored = request.amounts[scored].astype(np.float64)
-        self.allowed = allowed
+        self.request = request
+        self.scored_amounts = request.amounts[scored].astype(np.float64)
+        self.allowed_nodes = allowed
         self.ranks = ranks
-        self.after = after
+        self.value_after_task = after
         self.is_stale = is_stale
-        self.seen = 0
+        self.applied_change_count = 0
 
     def invalidate(self, rows: NDArray[np.intp]) -> None:
         """Mark the ranks of these rows as stale."""
@@ -284,9 +292,11 @@ class CapacityBoard:
     def rank(self, kind: NodeRanking, rows: NDArray[np.intp]) -> None:
         """Compute the ranks of some rows for a kind of task."""
         kind.is_stale[rows] = False
-        fits = self.fits(kind.ask, rows)
-        fits &= kind.allowed[rows]
-        if len(rows) <= FEW_ROWS and (kind.ask.gpu is None or self._gpu_model_by_node is not None):
+        fits = self.fits(kind.request, rows)
+        fits &= kind.allowed_nodes[rows]
+        if len(rows) <= FEW_ROWS and (
+            kind.request.gpu is None or self._gpu_model_by_node is not None
+        ):
             kind.ranks[rows] = np.where(fits, self._compute_ranks(kind, rows), INFEASIBLE_RANK)
             return
         kind.ranks[rows] = INFEASIBLE_RANK
@@ -295,15 +305,15 @@ class CapacityBoard:
 
     def _compute_ranks(self, kind: NodeRanking, rows: NDArray[np.intp]) -> NDArray[np.int64]:
         """Return the rank of each row; it is only valid where the task fits."""
-        request = kind.ask
+        request = kind.request
         if request.policy is PackingPolicy.SPREAD:
             return (self.spread_loss(request, rows, self.free[rows]) << 1) | (self.low[rows] & 1)
         if self.has_unknown:
             self._compute_missing_values()
-        state = self.room[rows]
-        state -= kind.scored
-        after = self.worth(rows, state, self.devices_after(request, rows, self.gpu_free[rows]))
-        kind.after[rows] = after
+        free = self.room[rows]
+        free -= kind.scored_amounts
+        after = self.worth(rows, free, self.devices_after(request, rows, self.gpu_free[rows]))
+        kind.value_after_task[rows] = after
         return (steps_lost(self.values[rows], after) << 1) | self.low[rows]
 
     def _compute_missing_values(self) -> None:
@@ -335,19 +345,19 @@ class CapacityBoard:
         return steps
 
     def worth(
-        self, rows: NDArray[np.intp], state: NDArray[np.float64], devices: NDArray[np.int64]
+        self, rows: NDArray[np.intp], free: NDArray[np.float64], devices: NDArray[np.int64]
     ) -> NDArray[np.float64]:
         """Return the value of given free amounts on these rows: float64[n_rows].
 
         Args:
             rows: The rows, for the models of their GPUs.
-            state: float64[n_rows, n_scored].
+            free: float64[n_rows, n_scored].
             devices: int64[n_rows, n_devices].
         """
         models = (
             rows if self._gpu_model_by_node is None else self._gpu_model_by_node[rows]
         )  # not used without GPUs
-        return capacity_value(state, devices, models, self._task_mix)
+        return capacity_value(free, devices, models, self._task_mix)
 
     def devices_after(
         self, request: TaskRequest, rows: NDArray[np.intp], devices: NDArray[np.int64]
@@ -473,7 +483,7 @@ class PlacementState:
             return None
         row = int(kind.ranks.argmin())
         rows = kind.is_stale.nonzero()[0]
-        if len(rows) and kind.ask.policy is not PackingPolicy.SPREAD:
+        if len(rows) and kind.request.policy is not PackingPolicy.SPREAD:
             rows = rows[self.board.low[rows] + (rows >= row) <= kind.ranks[row]]
         if len(rows):
             self.board.rank(kind, rows)
@@ -486,9 +496,11 @@ class PlacementState:
         if ranking is None:
             ranking = self._ranking_by_key.get(request.key) or self._initial_ranking(request)
             self._ranking_by_key[request.key] = self._ranking_by_request_id[id(request)] = ranking
-        if ranking.seen < len(self._changed_rows):
-            ranking.invalidate(np.array(self._changed_rows[ranking.seen :], dtype=np.intp))
-            ranking.seen = len(self._changed_rows)
+        if ranking.applied_change_count < len(self._changed_rows):
+            ranking.invalidate(
+                np.array(self._changed_rows[ranking.applied_change_count :], dtype=np.intp)
+            )
+            ranking.applied_change_count = len(self._changed_rows)
         return ranking
 
     def _initial_ranking(self, request: TaskRequest) -> NodeRanking:
@@ -517,7 +529,9 @@ class PlacementState:
         changed = np.array(sorted(set(self._changed_rows)), dtype=np.intp)
         for key, kind in self._ranking_by_key.items():
             kind.invalidate(changed)  # the view does not contain the placed tasks
-            lineage.keep(key, CachedColumns((kind.ranks, kind.after, kind.is_stale), position))
+            lineage.keep(
+                key, CachedColumns((kind.ranks, kind.value_after_task, kind.is_stale), position)
+            )
         self.board.reset(self.view, changed)
         lineage.keep(_CAPACITY_CACHE_KEY, CachedColumns(self.board.columns, position))
 
@@ -583,9 +597,9 @@ class PlacementState:
             if have != UNLIMITED:
                 free[row, column] = have - request.amounts[column]
         kind = self._ranking_by_request_id[id(request)]
-        state = board.room[row]
-        state -= kind.scored
-        board.values[row] = after = kind.after[row]
+        scored_free = board.room[row]
+        scored_free -= kind.scored_amounts
+        board.values[row] = after = kind.value_after_task[row]
         board.has_unknown |= bool(after != after)
         board.low[row] &= -2
         self._changed_rows.append(row)

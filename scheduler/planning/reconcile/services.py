@@ -175,7 +175,9 @@ def _desired_slots(
     held = context.held.get(key, {})
     if record.spec.mode.kind in GLOBAL_KINDS:
         latest = _latest_equivalent_revision(context, key, target.revision, record.revision)
-        return dict(global_slot_nodes(context, latest or target, held, before_pause)), Pinning(), {}
+        homes = global_slot_nodes(context, latest or target, held, before_pause)
+        nodes: dict[int, NodeId | None] = dict(homes)
+        return nodes, Pinning(), {}
     tasks = [item for items in held.values() for item in items]
     pinning = pinning_of(context, key, target.spec, tasks)
     wanted = dict.fromkeys(range(1, record.spec.mode.replicas + 1), pinning.node_id)

@@ -126,7 +126,7 @@ class _AffinityEvaluator:
             else:
                 self.spreads.append(np.where(codes < 0, codes.max(initial=0) + 1, codes))
             targets.discard(self._group.service)
-        affinity = self._nodes_in_same_domain(targets, rule.topology)
+        matching = self._nodes_in_same_domain(targets, rule.topology)
         if (
             is_self
             and not rule.anti
@@ -134,7 +134,7 @@ class _AffinityEvaluator:
         ):
             self.needs_seed = True
             return
-        self._apply_match_mask(rule, affinity)
+        self._apply_match_mask(rule, matching)
 
     def keep_away(self, service: ServiceKey, spec: ServiceSpec) -> None:
         """Apply the anti-affinities that another service requires against the group's."""
@@ -162,12 +162,12 @@ class _AffinityEvaluator:
         present[-1] = False
         return present[codes]
 
-    def _apply_match_mask(self, rule: Affinity, affinity: NDArray[np.bool_]) -> None:
+    def _apply_match_mask(self, rule: Affinity, matching: NDArray[np.bool_]) -> None:
         if rule.required:
-            self.allowed &= ~affinity if rule.anti else affinity
+            self.allowed &= ~matching if rule.anti else matching
         else:
             self.has_cost = True
-            self.cost += np.where(affinity == rule.anti, rule.weight, 0)
+            self.cost += np.where(matching == rule.anti, rule.weight, 0)
 
 
 def has_anti_affinity_to(group: TaskGroup, other: TaskGroup) -> bool:
