@@ -33,11 +33,11 @@ HOST_LENGTH_MAX: Final = 253  # RFC 1035: a name on the wire has 255 bytes
 ADDRESSES_MAX: Final = 16  # addresses of one list: clusters have 1, 3 or 5 schedulers
 _T = TypeVar("_T")
 _PORT_MAX: Final = 65_535
-_HOST = re.compile(
+_HOST_NAME_PATTERN = re.compile(
     r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*\.?", re.ASCII
 )
-_PORT = re.compile(r"[0-9]{1,5}", re.ASCII)
-_SHOWN_LENGTH_MAX: Final = 60
+_PORT_PATTERN = re.compile(r"[0-9]{1,5}", re.ASCII)
+_QUOTED_CHARS_MAX: Final = 60
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -74,8 +74,8 @@ def parse_host(text: str) -> str:
         return str(ipaddress.ip_address(text))
     host = text.lower()
     looks_like_ip = re.fullmatch(r"[0-9.]+", host) is not None
-    if len(host) > HOST_LENGTH_MAX or looks_like_ip or _HOST.fullmatch(host) is None:
-        raise InvalidRequest(f"{_quote(text)} is not an IP address or host name")
+    if len(host) > HOST_LENGTH_MAX or looks_like_ip or _HOST_NAME_PATTERN.fullmatch(host) is None:
+        raise InvalidRequest(f"{_quote_truncated(text)} is not an IP address or host name")
     return host
 
 
@@ -92,13 +92,18 @@ def parse_host_port(text: str, default_port: int | None = None) -> HostPort:
     host, port = _split_host_port(text)
     if not port:
         if default_port is None:
-            raise InvalidRequest(f"{_quote(text)} has no port", hint="write it as ADDRESS:PORT")
+            raise InvalidRequest(
+                f"{_quote_truncated(text)} has no port", hint="write it as ADDRESS:PORT"
+            )
         return HostPort(parse_host(host), default_port)
-    if _PORT.fullmatch(port) is None or int(port) > _PORT_MAX:
-        raise InvalidRequest(f"{_quote(text)}: the port is not a number from 0 to {_PORT_MAX}")
+    if _PORT_PATTERN.fullmatch(port) is None or int(port) > _PORT_MAX:
+        raise InvalidRequest(
+            f"{_quote_truncated(text)}: the port is not a number from 0 to {_PORT_MAX}"
+        )
     if not host:
         raise InvalidRequest(
-            f"{_quote(text)} has no address", hint=f"write it as 0.0.0.0:{port} for all addresses"
+            f"{_quote_truncated(text)} has no address",
+            hint=f"write it as 0.0.0.0:{port} for all addresses",
         )
     return HostPort(parse_host(host), int(port))
 
@@ -111,7 +116,7 @@ def parse_host_ports(text: str, default_port: int | None = None) -> tuple[HostPo
             something else.
     """
     return _require_unique(
-        text, tuple(parse_host_port(part, default_port) for part in _split_list(text))
+        text, tuple(parse_host_port(part, default_port) for part in _split_address_list(text))
     )
 
 
@@ -124,7 +129,8 @@ def parse_service_url(text: str) -> ServiceUrl:
     scheme, separator, rest = text.partition("://")
     if not separator or scheme.lower() not in ("http", "https"):
         raise InvalidRequest(
-            f"{_quote(text)} is not a URL", hint="write it as http://HOST:PORT or https://HOST:PORT"
+            f"{_quote_truncated(text)} is not a URL",
+            hint="write it as http://HOST:PORT or https://HOST:PORT",
         )
     if "@" in rest:
         raise InvalidRequest(
@@ -139,9 +145,13 @@ def parse_service_urls(text: str) -> tuple[ServiceUrl, ...]:
     Raises:
         InvalidRequest: As `parse_host_ports`, and when the list mixes both kinds.
     """
-    urls = _require_unique(text, tuple(parse_service_url(part) for part in _split_list(text)))
+    urls = _require_unique(
+        text, tuple(parse_service_url(part) for part in _split_address_list(text))
+    )
     if len({url.is_tls for url in urls}) > 1:
-        raise InvalidRequest(f"{_quote(text)} mixes http and https", hint="use one of them")
+        raise InvalidRequest(
+            f"{_quote_truncated(text)} mixes http and https", hint="use one of them"
+        )
     return urls
 
 
@@ -159,20 +169,20 @@ def static_address_problem(told: str, pools: Iterable[tuple[str, str]]) -> str:
         return f"{told!r} is not an IP address"
     if address.version != 4:
         return f"{told} is an IPv{address.version} address"
-    known: dict[ipaddress.IPv4Network, str] = {}
+    gateways_by_subnet: dict[ipaddress.IPv4Network, str] = {}
     for subnet, gateway in pools:
         with contextlib.suppress(ValueError):
             network = ipaddress.IPv4Network(subnet)
-            known[network] = gateway or str(network[min(1, network.num_addresses - 1)])
-    if not known:
+            gateways_by_subnet[network] = gateway or str(network[min(1, network.num_addresses - 1)])
+    if not gateways_by_subnet:
         return f"{told} is not in a subnet: the file gives the network none"
-    for network, gateway in known.items():
+    for network, gateway in gateways_by_subnet.items():
         if address not in network:
             continue
         if network.prefixlen < 31 and address in (network[0], network[-1]):
             return f"{told} is the network's or the broadcast address of {network}"
         return f"{told} is the gateway of {network}" if told == gateway else ""
-    return f"{told} is outside the network's {', '.join(map(str, known))}"
+    return f"{told} is outside the network's {', '.join(map(str, gateways_by_subnet))}"
 
 
 def is_ip(host: str) -> bool:
@@ -197,32 +207,35 @@ def _split_host_port(text: str) -> tuple[str, str]:
         host, bracket, rest = text[1:].partition("]")
         if bracket and ":" in host and (not rest or rest.startswith(":")):
             return host, rest[1:]
-        raise InvalidRequest(f"{_quote(text)} is not an address", hint="write it as [::1]:PORT")
+        raise InvalidRequest(
+            f"{_quote_truncated(text)} is not an address", hint="write it as [::1]:PORT"
+        )
     if is_ip(text):
         return text, ""
     host, _, port = text.rpartition(":") if ":" in text else (text, "", "")
     if ":" in host:
         raise InvalidRequest(
-            f"{_quote(text)} is not an address", hint="write an IPv6 address as [::1]:PORT"
+            f"{_quote_truncated(text)} is not an address",
+            hint="write an IPv6 address as [::1]:PORT",
         )
     return host, port
 
 
-def _split_list(text: str) -> list[str]:
+def _split_address_list(text: str) -> list[str]:
     parts = [part.strip() for part in text.split(",", ADDRESSES_MAX)]
     if len(parts) > ADDRESSES_MAX:
         raise InvalidRequest(f"a list of more than {ADDRESSES_MAX} addresses")
     if not all(parts):
-        raise InvalidRequest(f"{_quote(text)} contains an empty address")
+        raise InvalidRequest(f"{_quote_truncated(text)} contains an empty address")
     return parts
 
 
 def _require_unique(text: str, values: tuple[_T, ...]) -> tuple[_T, ...]:
     if len(set(values)) != len(values):
-        raise InvalidRequest(f"{_quote(text)} contains one address twice")
+        raise InvalidRequest(f"{_quote_truncated(text)} contains one address twice")
     return values
 
 
-def _quote(text: str) -> str:
+def _quote_truncated(text: str) -> str:
     """Quote and truncate a string for an error message."""
-    return repr(text if len(text) <= _SHOWN_LENGTH_MAX else text[:_SHOWN_LENGTH_MAX] + "…")
+    return repr(text if len(text) <= _QUOTED_CHARS_MAX else text[:_QUOTED_CHARS_MAX] + "…")

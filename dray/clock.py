@@ -15,7 +15,7 @@ from typing import Final, Protocol
 __all__ = ["Clock", "ManualClock", "SystemClock", "in_step_s", "sleep_in_step"]
 
 WAKEUP_GRID_S: Final = 0.25  # grid on which the wake-ups of polling loops are aligned
-_SETTLE_TURNS: Final = 20  # turns of the event loop that woken tasks get before time moves on
+_YIELDS_PER_WAKEUP: Final = 20  # turns of the event loop that woken tasks get before time moves on
 
 
 class Clock(Protocol):
@@ -95,8 +95,8 @@ class ManualClock:
         self._monotonic_s = monotonic_s
         self._boottime_s = boottime_s
         self._unix_s = unix_s
-        self._order = itertools.count()
-        self._sleepers: list[tuple[float, int, asyncio.Future[None]]] = []
+        self._sleep_sequence = itertools.count()
+        self._sleeper_heap: list[tuple[float, int, asyncio.Future[None]]] = []
 
     def monotonic_s(self) -> float:
         """Return the virtual monotonic time."""
@@ -113,7 +113,7 @@ class ManualClock:
     @property
     def sleeper_count(self) -> int:
         """How many tasks sleep on this clock."""
-        return sum(not future.done() for _, _, future in self._sleepers)
+        return sum(not future.done() for _, _, future in self._sleeper_heap)
 
     async def sleep(self, duration_s: float) -> None:
         """Wait until `advance` has moved time that far."""
@@ -122,20 +122,20 @@ class ManualClock:
             return
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         due_at_s = self._monotonic_s + duration_s
-        heapq.heappush(self._sleepers, (due_at_s, next(self._order), future))
+        heapq.heappush(self._sleeper_heap, (due_at_s, next(self._sleep_sequence), future))
         await future
 
     async def advance(self, duration_s: float) -> None:
         """Advance time, waking each sleeper that is due and letting it run until it blocks."""
         assert duration_s >= 0, duration_s
         end_at_s = self._monotonic_s + duration_s
-        await self._settle()
-        while self._sleepers and self._sleepers[0][0] <= end_at_s:
-            due_at_s, _, future = heapq.heappop(self._sleepers)
+        await self._yield_to_woken_tasks()
+        while self._sleeper_heap and self._sleeper_heap[0][0] <= end_at_s:
+            due_at_s, _, future = heapq.heappop(self._sleeper_heap)
             self._advance_to(due_at_s)
             if not future.done():
                 future.set_result(None)
-                await self._settle()
+                await self._yield_to_woken_tasks()
         self._advance_to(end_at_s)
 
     def suspend(self, duration_s: float) -> None:
@@ -153,6 +153,6 @@ class ManualClock:
         self._boottime_s += duration_s
         self._unix_s += duration_s
 
-    async def _settle(self) -> None:
-        for _ in range(_SETTLE_TURNS):
+    async def _yield_to_woken_tasks(self) -> None:
+        for _ in range(_YIELDS_PER_WAKEUP):
             await asyncio.sleep(0)

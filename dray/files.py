@@ -16,11 +16,11 @@ __all__ = ["STANDARD_INPUT", "DiskFiles"]
 
 STANDARD_INPUT: Final = "/dev/stdin"
 
-_FORBIDDEN: Final = frozenset({errno.EACCES, errno.EPERM})
-_WRITER_TIMEOUT_MS: Final = 1000  # for a program to open a named pipe for writing
+_PERMISSION_ERRNOS: Final = frozenset({errno.EACCES, errno.EPERM})
+_PIPE_WRITER_TIMEOUT_MS: Final = 1000  # for a program to open a named pipe for writing
 # What standard input and `<(command)` held, by inode. A process can read them only once, and a
 # second load, as by `dray up --watch`, must not find them empty.
-_ANONYMOUS_PIPES: Final[dict[tuple[int, int], bytes]] = {}
+_ANONYMOUS_PIPE_CACHE: Final[dict[tuple[int, int], bytes]] = {}
 
 
 class DiskFiles:
@@ -28,7 +28,7 @@ class DiskFiles:
 
     def __init__(self) -> None:
         """Start with no pipe read."""
-        self._streams: dict[tuple[int, int], bytes] = {}
+        self._stream_contents_by_inode: dict[tuple[int, int], bytes] = {}
 
     def read(self, path: str, bytes_max: int) -> bytes | None:
         """Return a file's content, at most `bytes_max` + 1 bytes of it, or None if there is none.
@@ -48,11 +48,11 @@ class DiskFiles:
             if path != STANDARD_INPUT and not stat.S_ISFIFO(status.st_mode):
                 raise DrayError(f"{path} is not a file", code=ErrorCode.INVALID_ARGUMENT)
             is_anonymous = stat.S_ISFIFO(status.st_mode) and not file.resolve().exists()
-            known = _ANONYMOUS_PIPES if is_anonymous else self._streams
+            cache = _ANONYMOUS_PIPE_CACHE if is_anonymous else self._stream_contents_by_inode
             key = (status.st_dev, status.st_ino)
-            if key not in known:
-                known[key] = _read_stream(path, bytes_max + 1)
-            return known[key][: bytes_max + 1]
+            if key not in cache:
+                cache[key] = _read_stream(path, bytes_max + 1)
+            return cache[key][: bytes_max + 1]
         except (FileNotFoundError, NotADirectoryError):
             return None
         except OSError as error:
@@ -60,7 +60,9 @@ class DiskFiles:
             raise DrayError(
                 f"cannot read {path}: {os.strerror(number)}",
                 code=ErrorCode.FAILED_PRECONDITION,
-                hint="check its permissions and its folders'" if number in _FORBIDDEN else "",
+                hint="check its permissions and its folders'"
+                if number in _PERMISSION_ERRNOS
+                else "",
             ) from error
 
     def exists(self, path: str) -> bool:
@@ -79,7 +81,7 @@ def _read_stream(path: str, size_bytes: int) -> bytes:
         descriptor, first = stream.fileno(), b""
         poller = select.poll()
         poller.register(descriptor, select.POLLIN)
-        if not poller.poll(_WRITER_TIMEOUT_MS):
+        if not poller.poll(_PIPE_WRITER_TIMEOUT_MS):
             with contextlib.suppress(BlockingIOError):  # there is a writer, and no data yet
                 first = os.read(descriptor, 1)
                 if not first:

@@ -24,17 +24,17 @@ __all__ = [
 DOCKER_HUB: Final = "docker.io"  # the registry of references that name none
 LOOKUPS_MAX: Final = 100  # images in one `ImageQuery`
 _LEGACY_HUB_HOST: Final = "index.docker.io"
-_DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
-_LONG_DIGEST: Final = re.compile(r"(sha256:[0-9a-f]{12})[0-9a-f]{52}")
+_DIGEST_PATTERN: Final = re.compile(r"sha256:[0-9a-f]{64}")
+_DIGEST_ABBREVIATION_PATTERN: Final = re.compile(r"(sha256:[0-9a-f]{12})[0-9a-f]{52}")
 
-_UPLOADED_TAG: Final = re.compile(r":(?:.*-)?dray-[0-9a-f]{12}$")
+_UPLOADED_TAG_PATTERN: Final = re.compile(r":(?:.*-)?dray-[0-9a-f]{12}$")
 _TAG_LENGTH_MAX: Final = 128
 _REFERENCE_LENGTH_MAX: Final = 1024  # more than a name of 255, a tag and a digest
 _NAME_LENGTH_MAX: Final = 255
 # [HOST[:PORT]/]NAME[:TAG][@DIGEST], by the grammar of Docker's package `reference`.
 _DOMAIN_COMPONENT: Final = r"[a-zA-Z0-9]+(?:-+[a-zA-Z0-9]+)*"
 _PATH_COMPONENT: Final = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
-_REFERENCE: Final = re.compile(
+_REFERENCE_PATTERN: Final = re.compile(
     rf"((?:(?:{_DOMAIN_COMPONENT}(?:\.{_DOMAIN_COMPONENT})*|\[[0-9a-fA-F:]+\])(?::[0-9]+)?/)?{_PATH_COMPONENT}(?:/{_PATH_COMPONENT})*)"
     r"(?::[A-Za-z0-9_][A-Za-z0-9_.-]{0,127})?"
     r"(?:@[A-Za-z][A-Za-z0-9]*(?:[-_+.][A-Za-z][A-Za-z0-9]*)*:[0-9a-fA-F]{32,})?"
@@ -43,7 +43,7 @@ _REFERENCE: Final = re.compile(
 
 def is_reference(text: str) -> bool:
     """Return whether a string is a valid image reference."""
-    match = _REFERENCE.fullmatch(text) if len(text) <= _REFERENCE_LENGTH_MAX else None
+    match = _REFERENCE_PATTERN.fullmatch(text) if len(text) <= _REFERENCE_LENGTH_MAX else None
     return match is not None and len(match[1]) <= _NAME_LENGTH_MAX
 
 
@@ -58,7 +58,7 @@ def sent_reference(reference: str, image_id: str) -> str:
 
 def is_sent(reference: str) -> bool:
     """Return whether a reference names an image that `dray up` uploaded."""
-    return _UPLOADED_TAG.search(reference) is not None
+    return _UPLOADED_TAG_PATTERN.search(reference) is not None
 
 
 def is_meant(reference: str, image_id: str, found_id: str) -> bool:
@@ -107,12 +107,12 @@ def repository_of(reference: str) -> str:
 
 def is_digest(text: str) -> bool:
     """Return whether a string is a digest that an image can be pinned to."""
-    return _DIGEST.fullmatch(text) is not None
+    return _DIGEST_PATTERN.fullmatch(text) is not None
 
 
 def short_digests(text: str) -> str:
     """Return a string with its digests cut to 12 digits, as Docker shows ids."""
-    return _LONG_DIGEST.sub(r"\1", text)
+    return _DIGEST_ABBREVIATION_PATTERN.sub(r"\1", text)
 
 
 def copy_reference(reference: str) -> str:

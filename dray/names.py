@@ -52,19 +52,27 @@ RequestId = NewType("RequestId", str)
 
 DOCKER_NETWORK: Final = "dray"  # of each engine: the one network that tasks are attached to
 DNS_LABEL_LENGTH_MAX: Final = 63  # RFC 1035, section 2.3.4
-ID_BYTES: Final = 16  # 128 bits: no two ids of a cluster meet by chance
+ID_BYTES: Final = 16  # 128 bits, so random ids do not collide
 ID_LENGTH: Final = 26  # ceil(128 / 5) base-32 characters
 
-_LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
-_PROJECT = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")  # the Compose Specification's, and its length
-_SERVICE = re.compile(r"[a-zA-Z0-9._-]+")  # the Compose Specification's pattern of service names
-_RUN = re.compile(r"(.+)-run-([1-9][0-9]*)")
-_ALPHABET: Final = "abcdefghijklmnopqrstuvwxyz234567"
-_TO_PYTHONS_BASE_32: Final = str.maketrans(_ALPHABET, "0123456789abcdefghijklmnopqrstuv")
+_DNS_LABEL_PATTERN = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+_PROJECT_NAME_PATTERN = re.compile(
+    r"[a-z0-9][a-z0-9_-]{0,62}"
+)  # the Compose Specification's, and its length
+_SERVICE_NAME_PATTERN = re.compile(
+    r"[a-zA-Z0-9._-]+"
+)  # the Compose Specification's pattern of service names
+_JOB_RUN_NAME_PATTERN = re.compile(r"(.+)-run-([1-9][0-9]*)")
+_BASE32_ALPHABET: Final = "abcdefghijklmnopqrstuvwxyz234567"
+_BASE32_TO_INT_DIGITS: Final = str.maketrans(_BASE32_ALPHABET, "0123456789abcdefghijklmnopqrstuv")
 # Two characters at a time; ids are made and read by the million.
-_PAIRS: Final = [high + low for high in _ALPHABET for low in _ALPHABET]
-_PAIR_SHIFTS: Final = tuple(range(120, -1, -10))
-_ID = re.compile(r"[a-z2-7]{25}[aeimquy4]")  # the last character carries 3 bits: 128 = 25 * 5 + 3
+_BASE32_CHARACTER_PAIRS: Final = [
+    high + low for high in _BASE32_ALPHABET for low in _BASE32_ALPHABET
+]
+_PAIR_BIT_SHIFTS: Final = tuple(range(120, -1, -10))
+_ID_PATTERN = re.compile(
+    r"[a-z2-7]{25}[aeimquy4]"
+)  # the last character carries 3 bits: 128 = 25 * 5 + 3
 
 
 class IdFactory(Protocol):
@@ -101,7 +109,7 @@ def id_text(raw: bytes) -> str:
     value = (
         int.from_bytes(raw, "big") << 2
     )  # 128 = 25 * 5 + 3 bits: the last character has two more
-    return "".join([_PAIRS[value >> shift & 1023] for shift in _PAIR_SHIFTS])
+    return "".join([_BASE32_CHARACTER_PAIRS[value >> shift & 1023] for shift in _PAIR_BIT_SHIFTS])
 
 
 def id_bytes(text: str) -> bytes:
@@ -115,12 +123,12 @@ def id_bytes(text: str) -> bytes:
             f"{text[: ID_LENGTH * 2]!r} is not an id: ids have {ID_LENGTH} characters of a-z and "
             "2-7"
         )
-    return (int(text.translate(_TO_PYTHONS_BASE_32), 32) >> 2).to_bytes(ID_BYTES, "big")
+    return (int(text.translate(_BASE32_TO_INT_DIGITS), 32) >> 2).to_bytes(ID_BYTES, "big")
 
 
 def is_id(text: str) -> bool:
     """Return whether `text` is the text form of an id; every id has exactly one."""
-    return _ID.fullmatch(text) is not None
+    return _ID_PATTERN.fullmatch(text) is not None
 
 
 def check_label(name: str, what: str) -> str:
@@ -133,7 +141,7 @@ def check_label(name: str, what: str) -> str:
     Raises:
         InvalidRequest: With what is wrong and a name that would do.
     """
-    if _LABEL.fullmatch(name) is not None:
+    if _DNS_LABEL_PATTERN.fullmatch(name) is not None:
         return name
     raise _invalid_name_error(
         name, what, "may contain only a-z, 0-9 and hyphens, and must not start or end with a hyphen"
@@ -154,7 +162,7 @@ def _invalid_name_error(name: str, what: str, rule: str) -> InvalidRequest:
 
 def is_project_name(name: str) -> bool:
     """Return whether a project can have a name: one that Compose allows, of 63 characters."""
-    return _PROJECT.fullmatch(name) is not None
+    return _PROJECT_NAME_PATTERN.fullmatch(name) is not None
 
 
 def check_project_name(name: str) -> str:
@@ -179,7 +187,7 @@ def check_service_name(name: str) -> str:
     shown = name if len(name) <= DNS_LABEL_LENGTH_MAX else name[:DNS_LABEL_LENGTH_MAX] + "…"
     if len(name) > DNS_LABEL_LENGTH_MAX:
         problem = f"has {len(name)} characters; the limit is {DNS_LABEL_LENGTH_MAX}"
-    elif _SERVICE.fullmatch(name) is None:
+    elif _SERVICE_NAME_PATTERN.fullmatch(name) is None:
         problem = "may contain only letters, digits, '._-'"
     elif not dns_label(name):
         problem = "needs a letter or digit"
@@ -204,14 +212,14 @@ def dns_label(name: str) -> str:
 
 def pre_start_name(service: str, number: int) -> str:
     """Return the name of the job that is a step of a service's `pre_start`."""
-    end = f"-pre-start-{number}"
-    return service[: DNS_LABEL_LENGTH_MAX - len(end)] + end
+    suffix = f"-pre-start-{number}"
+    return service[: DNS_LABEL_LENGTH_MAX - len(suffix)] + suffix
 
 
 def run_name(service: str, number: int) -> str:
     """Return the service name of one run of a job: `backup-run-17`."""
-    end = f"-run-{number}"
-    return service[: DNS_LABEL_LENGTH_MAX - len(end)] + end
+    suffix = f"-run-{number}"
+    return service[: DNS_LABEL_LENGTH_MAX - len(suffix)] + suffix
 
 
 def job_of_run(name: str) -> str:
@@ -219,13 +227,13 @@ def job_of_run(name: str) -> str:
 
     This is a heuristic: long names are truncated, and an ordinary service may have such a name.
     """
-    match = _RUN.fullmatch(name)
+    match = _JOB_RUN_NAME_PATTERN.fullmatch(name)
     return match[1] if match else ""
 
 
 def is_run_of(name: str, service: str) -> bool:
     """Return whether a name is that of a run of the service; an ordinary service may match too."""
-    match = _RUN.fullmatch(name)
+    match = _JOB_RUN_NAME_PATTERN.fullmatch(name)
     return match is not None and run_name(service, int(match[2])) == name
 
 

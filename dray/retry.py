@@ -17,7 +17,7 @@ from dray.errors import DrayError
 __all__ = ["ATTEMPTS_MAX", "Backoff", "Retry", "retry"]
 
 ATTEMPTS_MAX: Final = 1_000  # bounds the calls even when the deadline is far too late
-_DOUBLINGS_MAX: Final = 64  # keeps the power within a float; any cap is reached long before
+_BACKOFF_EXPONENT_MAX: Final = 64  # keeps the power within a float; any cap is reached long before
 
 _T = TypeVar("_T")
 
@@ -48,7 +48,9 @@ class Backoff:
     def step_s(self, failures: int) -> float:
         """Return the step, before jitter, after this many consecutive failures (>= 1)."""
         assert failures >= 1, failures
-        return min(self.max_s, self.first_s * self.factor ** min(failures - 1, _DOUBLINGS_MAX))
+        return min(
+            self.max_s, self.first_s * self.factor ** min(failures - 1, _BACKOFF_EXPONENT_MAX)
+        )
 
     def delay_s(self, failures: int, rng: random.Random) -> float:
         """Return how long to wait after so many failures in a row, >= 1."""

@@ -61,8 +61,12 @@ RECONNECT_MIN_MS: Final = 100
 RECONNECT_MAX_MS: Final = 2_000  # gRPC's own 120 s would outlast any failover
 CONNECT_TIMEOUT_MS: Final = 5_000
 PEM_BYTES_MAX: Final = 1_048_576
-_CERTIFICATE: Final = re.compile(rb"(?s)-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----")
-_KEY: Final = re.compile(rb"(?s)-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----")
+_PEM_CERTIFICATE_PATTERN: Final = re.compile(
+    rb"(?s)-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----"
+)
+_PEM_PRIVATE_KEY_PATTERN: Final = re.compile(
+    rb"(?s)-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----"
+)
 
 Options: TypeAlias = list[tuple[str, int | str]]
 TlsSource: TypeAlias = "Callable[[], Tls]"
@@ -111,15 +115,15 @@ class TlsFiles:
             FailedPrecondition: A file is missing, cannot be read, is not what it should be, or the
                 key does not belong to the certificate.
         """
-        cert, key, ca = (_read(path) for path in (self.cert, self.key, self.ca))
-        context = _client_context(ca, self.ca)
+        cert, key, ca = (_read_pem_file(path) for path in (self.cert, self.key, self.ca))
+        context = _create_client_ssl_context(ca, self.ca)
         try:
-            context.load_cert_chain(self.cert, self.key, password=_no_password)
+            context.load_cert_chain(self.cert, self.key, password=_empty_passphrase)
         except (ssl.SSLError, ValueError) as error:
             raise FailedPrecondition(
                 f"{self.key} is not the unencrypted PEM key of the certificate in {self.cert}"
             ) from error
-        return Tls(*_split_cert_and_key(cert, key), ca, _server_name(context))
+        return Tls(*_split_cert_and_key(cert, key), ca, _expected_server_name(context))
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,8 +155,8 @@ def read_authority(path: Path) -> Tls:
     Raises:
         FailedPrecondition: The file cannot be read, or holds no certificate.
     """
-    ca = _read(path)
-    _client_context(ca, path)
+    ca = _read_pem_file(path)
+    _create_client_ssl_context(ca, path)
     return Tls(b"", b"", ca)
 
 
@@ -232,14 +236,14 @@ def client_channel(
     """
     import grpc
 
-    _keep_poller_thread()
+    _keep_grpc_poller_alive()
     addresses = (address,) if isinstance(address, HostPort) else tuple(address)
     target = _target(addresses, has_tls=tls is not None)
     options = channel_options(message_bytes_max, pings)
     if has_own_connection:
         options.append(("grpc.use_local_subchannel_pool", 1))
     if tls is None:
-        _refuse_plain_text(addresses, insecure=insecure, verb="connect to")
+        _check_plaintext_allowed(addresses, insecure=insecure, verb="connect to")
         return grpc.aio.insecure_channel(target, options=options, interceptors=interceptors)
     credentials = grpc.ssl_channel_credentials(tls.ca, tls.key or None, tls.cert or None)
     if tls.server_name:
@@ -278,9 +282,9 @@ def server(
             f"cannot listen on a host name: {address.host!r}", hint="use an IP address of this host"
         )
     if tls is None:
-        _refuse_plain_text((address,), insecure=insecure, verb="listen on")
+        _check_plaintext_allowed((address,), insecure=insecure, verb="listen on")
     assert not isinstance(tls, Tls) or tls.cert, "a server without a certificate"
-    _keep_poller_thread()
+    _keep_grpc_poller_alive()
     grpc_server = grpc.aio.server(
         interceptors=tuple(interceptors),
         options=server_options(message_bytes_max),
@@ -336,7 +340,7 @@ def _server_credentials(tls: Tls | TlsSource) -> grpc.ServerCredentials:
         pairs = [(current.key, current.cert)]
         return grpc.ssl_server_certificate_configuration(pairs, current.ca)
 
-    def news() -> grpc.ServerCertificateConfiguration | None:
+    def fetch_if_changed() -> grpc.ServerCertificateConfiguration | None:
         """Return the certificates if they have changed since the last connection."""
         nonlocal last
         current = source()
@@ -347,13 +351,13 @@ def _server_credentials(tls: Tls | TlsSource) -> grpc.ServerCredentials:
 
     return grpc.dynamic_ssl_server_credentials(
         configuration(last),
-        news,  # type: ignore[arg-type]  # its stub forgets None
+        fetch_if_changed,  # type: ignore[arg-type]  # its stub forgets None
         require_client_authentication=True,
     )
 
 
 @functools.cache
-def _keep_poller_thread() -> None:
+def _keep_grpc_poller_alive() -> None:
     """Keep gRPC's polling thread for the life of the process.
 
     Else it ends with the last channel and its end is waited for within the event loop.
@@ -380,7 +384,7 @@ def _target(addresses: tuple[HostPort, ...], *, has_tls: bool) -> str:
     return f"{'ipv6' if families.pop() else 'ipv4'}:{shown}"
 
 
-def _refuse_plain_text(addresses: Sequence[HostPort], *, insecure: bool, verb: str) -> None:
+def _check_plaintext_allowed(addresses: Sequence[HostPort], *, insecure: bool, verb: str) -> None:
     for address in addresses:
         if not insecure and not is_loopback(address.host):
             raise FailedPrecondition(
@@ -398,7 +402,7 @@ def _listen_error(address: HostPort) -> DrayError:
     )
 
 
-def _client_context(ca: bytes, path: Path) -> ssl.SSLContext:
+def _create_client_ssl_context(ca: bytes, path: Path) -> ssl.SSLContext:
     """Return a context that trusts the certificates of a file."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
@@ -408,7 +412,7 @@ def _client_context(ca: bytes, path: Path) -> ssl.SSLContext:
     return context
 
 
-def _server_name(context: ssl.SSLContext) -> str:
+def _expected_server_name(context: ssl.SSLContext) -> str:
     """Return `SERVER_NAME` if the CA was generated by a dray cluster, otherwise "".
 
     Its certificates hold no addresses, because those change.
@@ -423,13 +427,13 @@ def _server_name(context: ssl.SSLContext) -> str:
 def _split_cert_and_key(cert: bytes, key: bytes) -> tuple[bytes, bytes]:
     """Separate certificates from the key, which may share one file."""
     if b"PRIVATE KEY-----" in cert:
-        cert = b"".join(match[0] + b"\n" for match in _CERTIFICATE.finditer(cert))
+        cert = b"".join(match[0] + b"\n" for match in _PEM_CERTIFICATE_PATTERN.finditer(cert))
     if b"-----BEGIN CERTIFICATE-----" in key:
-        key = b"".join(match[0] + b"\n" for match in _KEY.finditer(key))
+        key = b"".join(match[0] + b"\n" for match in _PEM_PRIVATE_KEY_PATTERN.finditer(key))
     return cert, key
 
 
-def _read(path: Path) -> bytes:
+def _read_pem_file(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
             content = file.read(PEM_BYTES_MAX + 1)
@@ -440,6 +444,6 @@ def _read(path: Path) -> bytes:
     return content
 
 
-def _no_password() -> str:
+def _empty_passphrase() -> str:
     """Return an empty passphrase; otherwise OpenSSL prompts on the terminal."""
     return ""

@@ -42,15 +42,15 @@ CPU_MILLIS_MAX: Final = 100_000_000  # 100,000 cores: above any host, far below 
 # Docker counts nanoseconds in int64: 292 years. Whole seconds, so that a float holds it exactly.
 DURATION_S_MAX: Final = 9_223_372_036.0
 
-_NUMBER: Final = r"\+?((?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:e[+-]?[0-9]{1,3})?)"
-_SIZE = re.compile(_NUMBER + r" ?(?:([kmgtp])(?:i?b)?|b)?", re.IGNORECASE | re.ASCII)
-_CPUS = re.compile(_NUMBER, re.IGNORECASE | re.ASCII)
-_DURATION_PART = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d|w)")
+_NUMBER_REGEX: Final = r"\+?((?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:e[+-]?[0-9]{1,3})?)"
+_SIZE_PATTERN = re.compile(_NUMBER_REGEX + r" ?(?:([kmgtp])(?:i?b)?|b)?", re.IGNORECASE | re.ASCII)
+_CPU_COUNT_PATTERN = re.compile(_NUMBER_REGEX, re.IGNORECASE | re.ASCII)
+_DURATION_PART_PATTERN = re.compile(r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d|w)")
 # More digits than any product of a string of UNIT_TEXT_LENGTH_MAX characters has: nothing is
 # rounded.
-_EXACT: Final = Context(prec=128)
-_POWERS: Final = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
-_SECONDS: Final = {
+_EXACT_DECIMAL_CONTEXT: Final = Context(prec=128)
+_POWERS_OF_1024_BY_PREFIX: Final = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4, "p": 5}
+_SECONDS_BY_UNIT: Final = {
     "ns": Decimal("1e-9"),
     "us": Decimal("1e-6"),
     "µs": Decimal("1e-6"),
@@ -63,7 +63,7 @@ _SECONDS: Final = {
     "w": Decimal(604_800),
 }
 _NANOSECOND: Final = Decimal("1e-9")
-_SHOWN_UNITS: Final = (("h", 3_600_000_000_000), ("m", 60_000_000_000))
+_LARGE_DURATION_UNITS_NS: Final = (("h", 3_600_000_000_000), ("m", 60_000_000_000))
 
 
 def parse_bytes(text: str | int) -> int:
@@ -76,14 +76,14 @@ def parse_bytes(text: str | int) -> int:
         InvalidRequest: Not a size, negative, or above `SIZE_BYTES_MAX`.
     """
     if isinstance(text, int):
-        return _bounded_size(text, str(text) if abs(text) < 10**UNIT_TEXT_LENGTH_MAX else "…")
-    _check_length(text)
-    match = _SIZE.fullmatch(text)
+        return _check_size_range(text, str(text) if abs(text) < 10**UNIT_TEXT_LENGTH_MAX else "…")
+    _check_text_length(text)
+    match = _SIZE_PATTERN.fullmatch(text)
     if match is None:
         raise InvalidRequest(f"{text!r} is not a size", hint="write it as 512m, 1.5g or 1024")
-    power = _POWERS[(match[2] or "").lower()]
-    size = _EXACT.multiply(Decimal(match[1]), Decimal(1024**power))
-    return _bounded_size(int(size.to_integral_value(ROUND_FLOOR)), text)
+    power = _POWERS_OF_1024_BY_PREFIX[(match[2] or "").lower()]
+    size = _EXACT_DECIMAL_CONTEXT.multiply(Decimal(match[1]), Decimal(1024**power))
+    return _check_size_range(int(size.to_integral_value(ROUND_FLOOR)), text)
 
 
 def format_bytes(size_bytes: int) -> str:
@@ -107,11 +107,11 @@ def parse_cpus(text: str | int | float) -> int:
     if isinstance(text, int) and abs(text) > CPU_MILLIS_MAX:
         raise InvalidRequest(f"a number of CPUs is at most {CPU_MILLIS_MAX // 1000}")
     shown = str(text)
-    _check_length(shown)
-    match = _CPUS.fullmatch(shown)
+    _check_text_length(shown)
+    match = _CPU_COUNT_PATTERN.fullmatch(shown)
     if match is None:
         raise InvalidRequest(f"{shown!r} is not a number of CPUs", hint="write it as 0.5 or 2")
-    cpu_millis = _EXACT.multiply(Decimal(match[1]), Decimal(1000))
+    cpu_millis = _EXACT_DECIMAL_CONTEXT.multiply(Decimal(match[1]), Decimal(1000))
     if cpu_millis > CPU_MILLIS_MAX:
         raise InvalidRequest(f"{shown!r} CPUs is outside 0 to {CPU_MILLIS_MAX // 1000}")
     return int(cpu_millis.to_integral_value(ROUND_CEILING))
@@ -133,14 +133,14 @@ def parse_duration(text: str) -> float:
     Raises:
         InvalidRequest: Not a duration, or longer than `DURATION_S_MAX`.
     """
-    _check_length(text)
+    _check_text_length(text)
     if text == "0":
         return 0.0
     start = 1 if text.startswith("+") else 0
     total_s, position = Decimal(0), start
-    while match := _DURATION_PART.match(text, position):
-        part_s = _EXACT.multiply(Decimal(match[1]), _SECONDS[match[2]])
-        total_s = _EXACT.add(total_s, part_s)
+    while match := _DURATION_PART_PATTERN.match(text, position):
+        part_s = _EXACT_DECIMAL_CONTEXT.multiply(Decimal(match[1]), _SECONDS_BY_UNIT[match[2]])
+        total_s = _EXACT_DECIMAL_CONTEXT.add(total_s, part_s)
         position = match.end()
     if position == start or position != len(text):
         raise InvalidRequest(f"{text!r} is not a duration", hint="write it as 30s, 1m30s or 500ms")
@@ -157,7 +157,7 @@ def format_duration(duration_s: float) -> str:
     assert 0 <= duration_s <= DURATION_S_MAX, duration_s
     rest_ns = round(Decimal(repr(duration_s)) * 1_000_000_000)
     parts: list[str] = []
-    for unit, unit_ns in _SHOWN_UNITS:
+    for unit, unit_ns in _LARGE_DURATION_UNITS_NS:
         count, rest_ns = divmod(rest_ns, unit_ns)
         if count:
             parts.append(f"{count}{unit}")
@@ -178,13 +178,13 @@ def _format_below_second(duration_ns: int) -> str:
     return f"{duration_ns}ns"
 
 
-def _bounded_size(size_bytes: int, shown: str) -> int:
+def _check_size_range(size_bytes: int, shown: str) -> int:
     if not 0 <= size_bytes <= SIZE_BYTES_MAX:
         raise InvalidRequest(f"size {shown!r} is outside 0 to 2^63-1 bytes")
     return size_bytes
 
 
-def _check_length(text: str) -> None:
+def _check_text_length(text: str) -> None:
     if len(text) > UNIT_TEXT_LENGTH_MAX:
         raise InvalidRequest(
             f"a quantity of {len(text)} characters; the limit is {UNIT_TEXT_LENGTH_MAX}"

@@ -23,10 +23,10 @@ __all__ = ["find_original", "refuse_if_clone", "take_over"]
 
 async def find_original(layout: Layout) -> str:
     """Return the address of the node that this host was cloned from; empty if not a clone."""
-    node, host = await asyncio.to_thread(_read, layout)
+    node, host = await asyncio.to_thread(_read_node_and_host_record, layout)
     if node is None or host is None:
         return ""
-    return host.original or await _ask_leader(node, ())
+    return host.original or await _ask_leader_for_original(node, ())
 
 
 async def refuse_if_clone(layout: Layout) -> None:
@@ -36,21 +36,21 @@ async def refuse_if_clone(layout: Layout) -> None:
         FailedPrecondition: It is one.
     """
     if original := await find_original(layout):
-        node, _ = await asyncio.to_thread(_read, layout)
+        node, _ = await asyncio.to_thread(_read_node_and_host_record, layout)
         assert node is not None
         raise FailedPrecondition(clones.copy_problem(node.name, original), hint=clones.COPY_HINT)
 
 
 async def take_over(layout: Layout, managers: Sequence[HostPort]) -> None:
-    """Let this host run as its node, also if it is a copy, unless the original still runs.
+    """Let this host run as its node, even if it is a clone, unless the original still runs.
 
     Raises:
         FailedPrecondition: The original runs.
     """
-    node, host = await asyncio.to_thread(_read, layout)
+    node, host = await asyncio.to_thread(_read_node_and_host_record, layout)
     if node is None or host is None:
         return
-    if original := await _ask_leader(node, managers):
+    if original := await _ask_leader_for_original(node, managers):
         raise FailedPrecondition(
             f"this host is a copy of node {node.name}, which still runs at {original}",
             hint="to make it a node of its own: `dray leave`, then `dray join`",
@@ -61,7 +61,7 @@ async def take_over(layout: Layout, managers: Sequence[HostPort]) -> None:
         )
 
 
-def _read(layout: Layout) -> tuple[Former | None, clones.Host | None]:
+def _read_node_and_host_record(layout: Layout) -> tuple[Former | None, clones.Host | None]:
     """Return the node's files, and its host record unless the daemon has admitted this boot."""
     variables = unit_variables(layout.settings / "node.env")
     if not layout.node_settings.is_file() and "DRAY_NODE_SCHEDULER" not in variables:
@@ -70,21 +70,21 @@ def _read(layout: Layout) -> tuple[Former | None, clones.Host | None]:
 
     node = cleanup.find(variables, layout.node_settings)
     host = clones.read_host(node.data) if node.node_id else None
-    is_admitted = host is not None and not host.original and host.boot_id == _boot_id(node)
+    is_admitted = host is not None and not host.original and host.boot_id == _current_boot_id(node)
     return node, None if is_admitted else host
 
 
-def _boot_id(node: Former) -> str:
+def _current_boot_id(node: Former) -> str:
     return Disk(node.data).boot_id()
 
 
-async def _ask_leader(node: Former, managers: Sequence[HostPort]) -> str:
+async def _ask_leader_for_original(node: Former, managers: Sequence[HostPort]) -> str:
     original = await identity_check.ask_for_original(
         tuple(dict.fromkeys((*managers, *node.schedulers))),
         None if node.tls is None else await asyncio.to_thread(node.tls.read),
         insecure=node.is_insecure,
         cluster_id=node.cluster_id,
         node_id=node.node_id,
-        boot_id=await asyncio.to_thread(_boot_id, node),
+        boot_id=await asyncio.to_thread(_current_boot_id, node),
     )
     return str(original or "")

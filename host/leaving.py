@@ -27,31 +27,31 @@ __all__ = [
 
 POLL_INTERVAL_S: Final = 1.0
 SERVICES_SHOWN_MAX: Final = 3
-_DAEMONS: Final = ("docker-api", "node", "scheduler", "etcd")
-_FORCE: Final = "--force leaves anyway"
+_DAEMON_STOP_ORDER: Final = ("docker-api", "node", "scheduler", "etcd")
+_FORCE_HINT: Final = "--force leaves anyway"
 
 
 class NodeRegistration(Protocol):
     """The operations on this host's node in the cluster's registry."""
 
     async def stays(self) -> str:
-        """Return which tasks could not move away, as a sentence; empty: all can."""
+        """Describe the tasks that cannot be rescheduled; empty if all can."""
 
     async def drain(self) -> None:
-        """Let the cluster move the tasks away."""
+        """Drain the node, so that its tasks are rescheduled."""
 
     async def services(self) -> Sequence[str]:
         """Return the services that still have tasks here, one for each task."""
 
     async def remove(self) -> None:
-        """Remove the node for good; it may be gone already."""
+        """Remove the node from the cluster; it may be removed already."""
 
 
 class StoreMembership(Protocol):
     """This manager's membership in the cluster's etcd."""
 
     async def obstacle(self) -> str:
-        """Return why the cluster would not survive without this server; empty: it would."""
+        """Return why the cluster would lose quorum without this member; empty if it would not."""
 
     async def leave(self) -> None:
         """Remove the local etcd member; it may be removed already."""
@@ -82,7 +82,7 @@ class LeaveActions:
         store: None if the host runs no etcd member.
         stop: Stops and disables a daemon, which may not exist.
         clean_up: Removes containers and their network.
-        put_back: Restores the Docker Engine's settings; returns why it could not, or "".
+        restore_engine_settings: Restores Docker's settings; returns why it could not, or "".
         remove_files: Removes settings, certificates and data; blocks.
         say: Prints progress.
     """
@@ -109,21 +109,21 @@ class LeaveOptions:
     timeout_s: float = 300.0
 
 
-async def check(parts: LeaveActions) -> None:
+async def check(actions: LeaveActions) -> None:
     """Check that the tasks and the cluster can do without this host.
 
     Raises:
         FailedPrecondition: They cannot.
         DrayError: The cluster does not respond any more.
     """
-    reason = "" if parts.store is None else await parts.store.obstacle()
-    if not reason and parts.registry is not None:
-        reason = await parts.registry.stays()
+    reason = "" if actions.store is None else await actions.store.obstacle()
+    if not reason and actions.registry is not None:
+        reason = await actions.registry.stays()
     if reason:
-        raise FailedPrecondition(reason, hint=_FORCE)
+        raise FailedPrecondition(reason, hint=_FORCE_HINT)
 
 
-async def leave(parts: LeaveActions, wishes: LeaveOptions) -> CleanupResult:
+async def leave(actions: LeaveActions, options: LeaveOptions) -> CleanupResult:
     """Remove this host from its cluster, and return the result of the clean-up.
 
     Raises:
@@ -131,26 +131,26 @@ async def leave(parts: LeaveActions, wishes: LeaveOptions) -> CleanupResult:
         DeadlineExceeded: Tasks are still here; the node stays drained.
         DrayError: A step failed; the command can be retried.
     """
-    if not wishes.is_forced:
-        await check(parts)
-    if parts.registry is not None:
-        if not wishes.is_forced:
-            await parts.registry.drain()
-            await _wait_until_drained(parts.registry, wishes.timeout_s, parts.say)
-        await parts.registry.remove()
-    if parts.store is not None:
-        await _leave_store(parts.store, parts.say, is_forced=wishes.is_forced)
-    for name in _DAEMONS:
-        await parts.stop(name)
-    parts.say("stopping containers, with their hooks and grace periods")
-    result = await parts.clean_up()
-    if reason := await parts.restore_engine_settings():
-        parts.say(reason)
-    await asyncio.to_thread(parts.remove_files)
+    if not options.is_forced:
+        await check(actions)
+    if actions.registry is not None:
+        if not options.is_forced:
+            await actions.registry.drain()
+            await _wait_until_drained(actions.registry, options.timeout_s, actions.say)
+        await actions.registry.remove()
+    if actions.store is not None:
+        await _leave_etcd(actions.store, actions.say, is_forced=options.is_forced)
+    for name in _DAEMON_STOP_ORDER:
+        await actions.stop(name)
+    actions.say("stopping containers, with their hooks and grace periods")
+    result = await actions.clean_up()
+    if reason := await actions.restore_engine_settings():
+        actions.say(reason)
+    await asyncio.to_thread(actions.remove_files)
     return result
 
 
-async def _leave_store(
+async def _leave_etcd(
     store: StoreMembership, report: Callable[[str], None], *, is_forced: bool
 ) -> None:
     try:
@@ -185,7 +185,7 @@ async def _wait_until_drained(
         raise DeadlineExceeded(
             f"after {timeout_s:g} s the node still has {last_text or 'tasks'}; it stays drained",
             hint=(
-                f"`dray explain SERVICE` says why; run the command again to keep waiting; {_FORCE}"
+                f"`dray explain SERVICE` says why; run the command again to keep waiting; {_FORCE_HINT}"
             ),
         ) from None
 

@@ -86,18 +86,22 @@ def read_legacy_scheduler(layout: Layout) -> SchedulerSettings:
     return SchedulerSettings.load([], variables, default_file=layout.scheduler_settings)
 
 
-def check_can_migrate(former: LegacyNode, layout: Layout, host: HostPort | None = None) -> None:
+def check_can_migrate(
+    legacy_node: LegacyNode, layout: Layout, host: HostPort | None = None
+) -> None:
     """Refuse a host whose node cannot migrate to the cluster with certificates.
 
     Args:
-        former: Its node.
+        legacy_node: Its node.
         layout: The host's paths.
         host: Scheduler of the cluster that it is to join.
 
     Raises:
         FailedPrecondition: The message says why.
     """
-    if host is not None and host.host not in {scheduler.host for scheduler in former.schedulers}:
+    if host is not None and host.host not in {
+        scheduler.host for scheduler in legacy_node.schedulers
+    }:
         raise FailedPrecondition(
             f"this machine belongs to a cluster, and {host.host} is not one of its schedulers",
             hint=(
@@ -105,8 +109,8 @@ def check_can_migrate(former: LegacyNode, layout: Layout, host: HostPort | None 
                 "cluster first: dray leave"
             ),
         )
-    if former.data != layout.node_data:
+    if legacy_node.data != layout.node_data:
         raise FailedPrecondition(
-            f"the node's files are in {former.data}",
+            f"the node's files are in {legacy_node.data}",
             hint=f"stop it, move them to {layout.node_data}, and start it there first",
         )

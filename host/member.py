@@ -50,8 +50,8 @@ def read_membership(layout: Layout) -> Membership:
         )
         files = settings.tls_files
         disk = Disk(settings.data_dir)
-        is_ours = files is not None and files.cert == layout.identity.cert
-        if is_ours and (config := disk.read_config()) is not None:
+        is_cluster_issued = files is not None and files.cert == layout.identity.cert
+        if is_cluster_issued and (config := disk.read_config()) is not None:
             record = config.record
             return Membership(
                 record.name, settings.advertise, settings.docker_host, record.cluster_id

@@ -22,10 +22,10 @@ __all__ = ["main"]
 async def control_daemons(verb: str, layout: Layout) -> None:
     """Restart or stop all daemons that the host has, except etcd."""
     services = ForegroundServices(layout)
-    act = {"restart": services.restart, "stop": services.stop}[verb]
+    action = {"restart": services.restart, "stop": services.stop}[verb]
     for daemon in daemons_of(layout):
         if daemon.name != "etcd" and await asyncio.to_thread(daemon.settings.exists):
-            await act(daemon.name)
+            await action(daemon.name)
 
 
 async def complete(layout: Layout) -> None:

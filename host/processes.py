@@ -21,7 +21,7 @@ __all__ = ["DRAY", "last_lines", "start_process", "stop_process", "take_lock", "
 DRAY: Final = (sys.executable, "-P", "-m", "dray.cli")
 """The command that starts this same installation of `dray`."""
 
-LOG_BYTES_MAX: Final = 16 * 1024**2  # of each log, and of what became `.old`
+LOG_BYTES_MAX: Final = 16 * 1024**2  # per log, and per rotated `.old` copy
 LOG_LINES_SHOWN: Final = 15
 LOG_TAIL_BYTES: Final = 16_384
 
@@ -51,8 +51,8 @@ async def start_process(
                 pass_fds=files,
             )
     except OSError as error:
-        place = error.filename or command[0]
-        raise FailedPrecondition(f"{name} cannot be started: {place}: {error.strerror}") from error
+        path = error.filename or command[0]
+        raise FailedPrecondition(f"{name} cannot be started: {path}: {error.strerror}") from error
 
 
 async def stop_process(process: asyncio.subprocess.Process, timeout_s: float) -> bool:

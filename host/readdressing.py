@@ -33,7 +33,7 @@ from dray.tls import Tls
 
 __all__ = ["ReaddressResult", "Readdressing"]
 
-_LIMITS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
+_CLIENT_TIMEOUTS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +72,7 @@ class Readdressing:
         layout: Layout,
         services: Services,
         report: Callable[[str], None],
-        confirms: Callable[[str], bool],
+        confirm: Callable[[str], bool],
     ) -> None:
         """Prepare without changing anything.
 
@@ -80,10 +80,10 @@ class Readdressing:
             layout: The host's paths.
             services: Controls its daemons.
             report: Prints progress and warnings.
-            confirms: Asks the user whether to continue without the managers that it is given.
+            confirm: Asks the user whether to continue without the managers that it is given.
         """
         self._layout = layout
-        self._confirm = confirms
+        self._confirm_continue_alone = confirm
         self._steps = SetupSteps(layout, services, report)
         self._steps.takes_over = True
 
@@ -110,25 +110,27 @@ class Readdressing:
             local.place, address, is_manager=is_manager, ranges=local.ranges, is_new=False
         )
         tls = await asyncio.to_thread(layout.identity.read)
-        managers = await self._find_managers(local, host, tls)
+        managers = await self._find_responding_managers(local, host, tls)
         await take_over(layout, managers)
         schedulers = (HostPort(address, API_PORT), *managers) if is_manager else managers
-        known = [str(scheduler) for scheduler in schedulers]
+        scheduler_addresses = [str(scheduler) for scheduler in schedulers]
         if managers and not is_alone:  # first, or the node's tasks would be rescheduled
-            await steps.start_node("readdress", local.place, address, known)
+            await steps.start_node("readdress", local.place, address, scheduler_addresses)
         if is_manager:
             hosts = [manager.host for manager in managers]
-            await readdress_etcd(steps, address, hosts, is_alone=is_alone, confirms=self._confirm)
+            await readdress_etcd(
+                steps, address, hosts, is_alone=is_alone, confirm=self._confirm_continue_alone
+            )
             await steps.start_scheduler("readdress", address, tls)
         elif not managers:
             raise FailedPrecondition(
                 f"no manager answers at its old address: {', '.join(map(str, local.schedulers))}",
                 hint="give the current address of one: dray readdress ADDRESS",
             )
-        await steps.start_node("readdress", local.place, address, known)
+        await steps.start_node("readdress", local.place, address, scheduler_addresses)
 
         async def is_ready() -> bool:
-            async with Client(schedulers, tls=tls, limits=_LIMITS) as client:
+            async with Client(schedulers, tls=tls, limits=_CLIENT_TIMEOUTS) as client:
                 node = (await client.get_node(local.node_id)).node
             info = None if node is None else node.info
             if node is None or info is None or info.advertise_address != address:
@@ -187,17 +189,17 @@ class Readdressing:
             (cluster.range_cidr, cluster.vip_range_cidr),
         )
 
-    async def _find_managers(
+    async def _find_responding_managers(
         self, local: _LocalNode, host: HostPort | None, tls: Tls
     ) -> tuple[HostPort, ...]:
         """Return the other managers that respond."""
         if host is None:
             others = [address for address in local.schedulers if not _is_here(address.host)]
-            answers = await asyncio.gather(
+            results = await asyncio.gather(
                 *(_is_cluster_scheduler(address, tls) for address in others)
             )
             return tuple(
-                address for address, is_ours in zip(others, answers, strict=True) if is_ours
+                address for address, is_ours in zip(others, results, strict=True) if is_ours
             )
         if _is_here(host.host):
             raise FailedPrecondition(

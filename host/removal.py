@@ -11,7 +11,7 @@ from dray.host.supervision.services import has_custom_api_unit
 
 __all__ = ["existing_dray_paths", "remove_files", "unused_keep_directory"]
 
-_UNITS: Final = ("node", "docker-api", "scheduler", "etcd")
+_DAEMON_NAMES: Final = ("node", "docker-api", "scheduler", "etcd")
 
 
 def existing_dray_paths(layout: Layout) -> list[Path]:
@@ -19,7 +19,9 @@ def existing_dray_paths(layout: Layout) -> list[Path]:
     units = layout.root / "etc/systemd/system"
     paths = [layout.data, layout.root / "var/lib/private/dray"]
     kinds = ("service", "service.d", "socket", "socket.d")
-    names = [name for name in _UNITS if name != "docker-api" or not has_custom_api_unit(units)]
+    names = [
+        name for name in _DAEMON_NAMES if name != "docker-api" or not has_custom_api_unit(units)
+    ]
     paths += [units / f"dray-{name}.{kind}" for name in names for kind in kinds]
     return [path for path in (*paths, layout.settings) if path.exists() or path.is_symlink()]
 
@@ -47,19 +49,19 @@ def remove_files(layout: Layout, data: Path, kept: Path | None) -> None:
     if kept is not None and layout.data.exists():
         layout.data.rename(kept)
     if kept is None:
-        _remove(data)
+        _remove_tree(data)
     for path in existing_dray_paths(layout):
-        _remove(path)
+        _remove_tree(path)
 
 
-def _remove(path: Path) -> None:
+def _remove_tree(path: Path) -> None:
     if path.is_symlink() or not path.is_dir():
         path.unlink(missing_ok=True)
         return
     for child in path.iterdir():
-        _remove(child)
+        _remove_tree(child)
     try:
         path.rmdir()
     except OSError as error:
-        if error.errno != errno.EBUSY:  # a disk of its own is mounted there
+        if error.errno != errno.EBUSY:  # a mount point
             raise

@@ -14,9 +14,11 @@ from dray.utils.toml_text import decode_toml, parse_toml
 
 __all__ = ["drop_variables", "unit_variables", "write_settings"]
 
-_HEADER: Final = "# Written by `dray {verb}`; `dray {program} run --help` explains the settings.\n"
+_FILE_HEADER_TEMPLATE: Final = (
+    "# Written by `dray {verb}`; `dray {program} run --help` explains the settings.\n"
+)
 # Settings of external-etcd clusters that a cluster created by `dray init` must not have.
-_LEGACY_SETTINGS: Final = {
+_LEGACY_SETTINGS_BY_DAEMON: Final = {
     "node": frozenset({"insecure"}),
     "scheduler": frozenset(
         {"insecure", "tls_cert", "tls_key", "tls_ca", "etcd_user", "etcd_password"}
@@ -24,13 +26,15 @@ _LEGACY_SETTINGS: Final = {
 }
 
 
-def write_settings(layout: Layout, program: str, verb: str, settings: Mapping[str, Any]) -> bool:
+def write_settings(
+    layout: Layout, program: str, command_name: str, settings: Mapping[str, Any]
+) -> bool:
     """Write a daemon's settings file; return whether a running daemon needs a restart.
 
     Args:
         layout: The host's paths.
         program: "node" or "scheduler".
-        verb: The command that writes them.
+        command_name: The command that writes them.
         settings: Those that it sets; others that are in the file stay.
 
     Raises:
@@ -40,13 +44,13 @@ def write_settings(layout: Layout, program: str, verb: str, settings: Mapping[st
     file = layout.settings / f"{program}.toml"
     old, values = _read_toml(file)
     kept = {
-        name: _to_writable(value)
+        name: _flatten_label_table(value)
         for name, value in values.items()
-        if name not in settings and name not in _LEGACY_SETTINGS[program]
+        if name not in settings and name not in _LEGACY_SETTINGS_BY_DAEMON[program]
     }
     # Strings and lists have the same syntax in TOML and JSON.
     lines = [f"{name} = {json.dumps(value)}\n" for name, value in {**settings, **kept}.items()]
-    text = _HEADER.format(verb=verb, program=program) + "".join(lines)
+    text = _FILE_HEADER_TEMPLATE.format(verb=command_name, program=program) + "".join(lines)
     write_file(file, text.encode(), 0o644)
     return old not in ("", text)
 
@@ -63,8 +67,11 @@ def drop_variables(layout: Layout, program: str, settings: Iterable[str]) -> boo
         DrayError: The disk is full or broken.
     """
     file = layout.settings / f"{program}.env"
-    names = {f"DRAY_{program}_{name}".upper() for name in {*settings, *_LEGACY_SETTINGS[program]}}
-    lines = _read_text(file).splitlines(keepends=True)
+    names = {
+        f"DRAY_{program}_{name}".upper()
+        for name in {*settings, *_LEGACY_SETTINGS_BY_DAEMON[program]}
+    }
+    lines = _read_text_or_empty(file).splitlines(keepends=True)
     kept = [line for line in lines if line.partition("=")[0].strip() not in names]
     if len(kept) == len(lines):
         return False
@@ -77,7 +84,7 @@ def drop_variables(layout: Layout, program: str, settings: Iterable[str]) -> boo
 
 def unit_variables(file: Path) -> dict[str, str]:
     """Return the variables of a unit's `EnvironmentFile`; none without one."""
-    pairs = (line.strip().partition("=") for line in _read_text(file).splitlines())
+    pairs = (line.strip().partition("=") for line in _read_text_or_empty(file).splitlines())
     return {
         name.strip(): value.strip().strip("\"'")
         for name, _, value in pairs
@@ -85,7 +92,7 @@ def unit_variables(file: Path) -> dict[str, str]:
     }
 
 
-def _read_text(file: Path) -> str:
+def _read_text_or_empty(file: Path) -> str:
     try:
         return file.read_text(errors="replace")
     except FileNotFoundError:
@@ -103,7 +110,7 @@ def _read_toml(file: Path) -> tuple[str, dict[str, Any]]:
         raise FailedPrecondition(f"{file} is not TOML: {error}", hint="correct it first") from error
 
 
-def _to_writable(value: Any) -> Any:
+def _flatten_label_table(value: Any) -> Any:
     """Return a value in a form that JSON and TOML share; a table of labels becomes a list."""
     if isinstance(value, dict):
         return [f"{name}={text}" for name, text in value.items()]

@@ -91,12 +91,12 @@ class Setup:
         self._layout = layout
 
     async def init(
-        self, place: HostOptions, ranges: tuple[str | None, str | None, int | None]
+        self, options: HostOptions, ranges: tuple[str | None, str | None, int | None]
     ) -> CreatedCluster:
         """Create a cluster with this host as its first manager.
 
         Args:
-            place: This host's name, address and engine.
+            options: This host's name, address and engine.
             ranges: The container range, the service range and the prefix length of a node's subnet;
                 None for each default.
 
@@ -107,32 +107,32 @@ class Setup:
         from dray.scheduler import bootstrap, init
 
         steps = self._steps
-        wanted = init.ranges_with_defaults(*ranges)
-        address = await steps.address(place)
-        own_ranges = (wanted.range_cidr, wanted.vip_range_cidr)
-        await steps.check(place, address, is_manager=True, ranges=own_ranges)
-        await steps.begin("init", place)
+        cluster_ranges = init.ranges_with_defaults(*ranges)
+        address = await steps.address(options)
+        cidrs = (cluster_ranges.range_cidr, cluster_ranges.vip_range_cidr)
+        await steps.check(options, address, is_manager=True, ranges=cidrs)
+        await steps.begin("init", options)
         store_authority = await asyncio.to_thread(steps.make_keys, address)
-        store = await steps.start_first_store(place, address)
-        founded = await bootstrap.bootstrap_cluster(
+        store = await steps.start_first_store(options, address)
+        bootstrapped = await bootstrap.bootstrap_cluster(
             store,
             await asyncio.to_thread(self._layout.store_identity.read),
             secrets_key=await asyncio.to_thread(self._layout.secrets_key.read_bytes),
             store_authority=store_authority,
             admin=ADMIN,
-            ranges=wanted,
+            ranges=cluster_ranges,
             now_unix_s=steps.clock.unix_s(),
         )
-        return await self._start("init", place, address, founded)
+        return await self._start("init", options, address, bootstrapped)
 
-    async def secure(self, former: LegacyNode, place: HostOptions) -> CreatedCluster:
+    async def secure(self, former: LegacyNode, options: HostOptions) -> CreatedCluster:
         """Migrate an external-etcd cluster to managed etcd and mTLS, with this host as manager.
 
         Containers keep running. The other nodes rejoin.
 
         Args:
             former: This host's node in that cluster.
-            place: This host's name, address and engine.
+            options: This host's name, address and engine.
 
         Raises:
             FailedPrecondition: Preflight checks failed, or a scheduler does not stop.
@@ -144,11 +144,11 @@ class Setup:
         steps.takes_over = True
         check_can_migrate(former, self._layout)
         scheduler = await asyncio.to_thread(read_legacy_scheduler, self._layout)
-        address = await steps.address(place)
-        await steps.check(place, address, is_manager=True, ranges=())
-        await steps.begin("secure", place)
+        address = await steps.address(options)
+        await steps.check(options, address, is_manager=True, ranges=())
+        await steps.begin("secure", options)
         store_authority = await asyncio.to_thread(steps.make_keys, address)
-        store = await steps.start_first_store(place, address)
+        store = await steps.start_first_store(options, address)
         target = migration.MigrationTarget(
             store,
             await asyncio.to_thread(self._layout.store_identity.read),
@@ -158,14 +158,14 @@ class Setup:
             ADMIN,
         )
         steps.say("schedulers stop for a moment; containers, restarts and DNS are not affected")
-        founded = await migration.migrate_cluster(scheduler, target)
-        return await self._start("secure", place, address, founded)
+        bootstrapped = await migration.migrate_cluster(scheduler, target)
+        return await self._start("secure", options, address, bootstrapped)
 
-    async def wait_for_rejoined_nodes(self, made: CreatedCluster) -> tuple[str, ...]:
+    async def wait_for_rejoined_nodes(self, cluster: CreatedCluster) -> tuple[str, ...]:
         """Wait until all nodes have rejoined; return the names of those missing at timeout."""
         clock = self._steps.clock
         started_s, ready_count = clock.monotonic_s(), 0
-        async with Client([HostPort(made.address, API_PORT)], tls=made.admin) as client:
+        async with Client([HostPort(cluster.address, API_PORT)], tls=cluster.admin) as client:
             while True:
                 with contextlib.suppress(Unavailable, DeadlineExceeded):  # etcd is adding a member
                     nodes = (await client.list_nodes()).nodes
@@ -178,25 +178,29 @@ class Setup:
                 await clock.sleep(1.0)
 
     async def _start(
-        self, verb: str, place: HostOptions, address: str, founded: BootstrappedCluster
+        self,
+        command_name: str,
+        options: HostOptions,
+        address: str,
+        bootstrapped: BootstrappedCluster,
     ) -> CreatedCluster:
         """Start the scheduler and the node of a cluster's first manager."""
-        authority: Authority = founded.authority
+        authority: Authority = bootstrapped.authority
         admin = self._steps.issued(authority, Identity(IdentityKind.USER, ADMIN))
-        await self._steps.start_scheduler(verb, address, admin)
-        await self._steps.start_first_node(verb, place, address, authority, admin)
+        await self._steps.start_scheduler(command_name, address, admin)
+        await self._steps.start_first_node(command_name, options, address, authority, admin)
         await self._steps.end()
         return CreatedCluster(
-            founded.cluster.cluster_id, address, admin, authority.key.public_key()
+            bootstrapped.cluster.cluster_id, address, admin, authority.key.public_key()
         )
 
-    async def tokens(self, made: CreatedCluster) -> tuple[str, str]:
+    async def tokens(self, cluster: CreatedCluster) -> tuple[str, str]:
         """Create a worker token and a manager token, each valid for a day."""
-        host = HostPort(made.address, API_PORT)
+        host = HostPort(cluster.address, API_PORT)
         tokens = []
-        async with Client([host], tls=made.admin) as client:
+        async with Client([host], tls=cluster.admin) as client:
             for kind in (TokenKind.WORKER, TokenKind.MANAGER):
-                token = Token.new(made.authority)
+                token = Token.new(cluster.authority)
                 token_ca = token.derive_ca(self._steps.clock.unix_s())
                 await client.create_token(token_ca.pem, kind)
                 tokens.append(token.text)
@@ -207,7 +211,7 @@ class Setup:
         self,
         host: HostPort,
         text: str,
-        place: HostOptions,
+        options: HostOptions,
         *,
         is_manager: bool,
         former: LegacyNode | None = None,
@@ -217,7 +221,7 @@ class Setup:
         Args:
             host: Any scheduler of the cluster.
             text: The token.
-            place: This host's name, address and engine.
+            options: This host's name, address and engine.
             is_manager: Whether to join as a manager.
             former: This host's node in the same cluster before `dray secure`.
 
@@ -229,7 +233,7 @@ class Setup:
         token = Token.parse(text)
         if former is not None:
             check_can_migrate(former, self._layout, host)
-        is_known = await asyncio.to_thread(self._is_member_of, token)
+        is_known = await asyncio.to_thread(self._is_in_cluster_of_token, token)
         own_cluster_id = ""
         if former is None and not is_known:  # the CA may have been rotated while it was off
             own_cluster_id = (await asyncio.to_thread(read_membership, self._layout)).cluster_id
@@ -238,33 +242,33 @@ class Setup:
         is_promoted = is_in_cluster and is_manager and not has_scheduler
         admitted, is_rejoining = None, False
         if is_in_cluster and not is_promoted:
-            admitted = await self._redeem_token(host, text, place, own_cluster_id)
-            is_rejoining = is_manager and await self._is_forgotten(place, admitted)
+            admitted = await self._redeem_token(host, text, options, own_cluster_id)
+            is_rejoining = is_manager and await self._is_forgotten(options, admitted)
             if not is_rejoining:
                 await asyncio.to_thread(steps.write_identity, admitted.tls)
                 await steps.services.restart("node")
                 return JoinedNode(admitted.reply.name, is_renewed=True)
         steps.takes_over = former is not None or is_promoted or is_rejoining
-        address = await steps.address(place)
-        await steps.check(place, address, is_manager=is_manager, ranges=())
+        address = await steps.address(options)
+        await steps.check(options, address, is_manager=is_manager, ranges=())
         if admitted is None:  # a token may be good for one use
-            admitted = await self._redeem_token(host, text, place, own_cluster_id)
+            admitted = await self._redeem_token(host, text, options, own_cluster_id)
         keys = admitted.reply.manager_keys
         self._check_token_kind(has_keys=keys is not None, is_manager=is_manager)
         async with Client([host], tls=admitted.tls) as client:
             cluster = (await client.get_cluster_info()).cluster
         assert cluster is not None, "a cluster without a record"
         ranges = (cluster.range_cidr, cluster.vip_range_cidr)
-        await steps.check(place, address, is_manager=is_manager, ranges=ranges, is_new=False)
-        await steps.begin("join", place)
+        await steps.check(options, address, is_manager=is_manager, ranges=ranges, is_new=False)
+        await steps.begin("join", options)
         schedulers = (*admitted.reply.schedulers, str(host))
         if is_manager and keys is not None:
-            await self._become_manager(place, address, keys, admitted)
+            await self._become_manager(options, address, keys, admitted)
             schedulers = (str(HostPort(address, API_PORT)), *schedulers)
         elif former is not None:
             await steps.remove_scheduler()
         await asyncio.to_thread(steps.write_identity, admitted.tls)
-        await steps.start_node("join", place, address, tuple(dict.fromkeys(schedulers)))
+        await steps.start_node("join", options, address, tuple(dict.fromkeys(schedulers)))
         await steps.wait_joined()
         await steps.end()
         return JoinedNode(admitted.reply.name, is_manager=is_manager)
@@ -282,16 +286,16 @@ class Setup:
             )
 
     async def _redeem_token(
-        self, host: HostPort, text: str, place: HostOptions, own: str
+        self, host: HostPort, token_text: str, options: HostOptions, cluster_id: str
     ) -> JoinResult:
         """Exchange the token for a certificate; `cluster_id` is the host's cluster, if any."""
         node_id = await asyncio.to_thread(self._steps.node_id)
         try:
             return await join_with_token(
-                host, text, node_id=node_id, node_name=place.name, cluster_id=own
+                host, token_text, node_id=node_id, node_name=options.name, cluster_id=cluster_id
             )
         except FailedPrecondition as error:
-            if not own:
+            if not cluster_id:
                 raise
             raise FailedPrecondition(
                 "this machine belongs to a cluster already, and this token is not for returning "
@@ -300,7 +304,7 @@ class Setup:
                 "cluster, run `dray leave` first",
             ) from error
 
-    async def _is_forgotten(self, place: HostOptions, admitted: JoinResult) -> bool:
+    async def _is_forgotten(self, options: HostOptions, admitted: JoinResult) -> bool:
         """Set this manager's etcd data aside if it is no longer a member; return whether it was.
 
         That happens after another manager was restored from a backup, or when its CA has been
@@ -309,12 +313,12 @@ class Setup:
         keys = admitted.reply.manager_keys
         if keys is None:
             return False
-        address = await self._steps.address(place)
-        signer = await asyncio.to_thread(self._store_signer)
+        address = await self._steps.address(options)
+        signer = await asyncio.to_thread(self._etcd_certificate_issuer_id)
         tls = await asyncio.to_thread(self._install_manager_keys, keys, address)
         urls = ",".join(keys.store_urls)
         name, _ = await asyncio.to_thread(read_member_identity, self._layout)
-        if await asyncio.to_thread(is_member, urls, tls, name or place.name):
+        if await asyncio.to_thread(is_member, urls, tls, name or options.name):
             if signer not in ("", signer_id(tls.cert)):  # both still use the old CA
                 await self._steps.services.restart("etcd")
                 await self._steps.services.restart("scheduler")
@@ -327,7 +331,7 @@ class Setup:
         await asyncio.to_thread(set_etcd_data_aside, self._layout, "join")
         return True
 
-    def _store_signer(self) -> str:
+    def _etcd_certificate_issuer_id(self) -> str:
         """Return the id of the CA that signed the local etcd's certificate; empty if none."""
         try:
             return signer_id(self._layout.store_identity.cert.read_bytes())
@@ -339,14 +343,14 @@ class Setup:
         layout = self._layout
         layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_file(layout.secrets_key, keys.secrets_key)
-        lineage = CaBundle.from_pem(keys.store_authority, keys.store_authority_key)
-        write_store_authority(layout, lineage)
+        ca_bundle = CaBundle.from_pem(keys.store_authority, keys.store_authority_key)
+        write_store_authority(layout, ca_bundle)
         now_unix_s = self._steps.clock.unix_s()
-        issue_store_certificate(layout, lineage, address, now_unix_s, keys.store_endorsements)
+        issue_store_certificate(layout, ca_bundle, address, now_unix_s, keys.store_endorsements)
         return layout.store_identity.read()
 
     async def _become_manager(
-        self, place: HostOptions, address: str, keys: ManagerKeys, admitted: JoinResult
+        self, options: HostOptions, address: str, keys: ManagerKeys, admitted: JoinResult
     ) -> None:
         """Add the local etcd to the cluster's, and start a scheduler."""
 
@@ -354,15 +358,15 @@ class Setup:
             tls = self._install_manager_keys(keys, address)
             urls = ",".join(keys.store_urls)
             has_data = has_etcd_data(self._layout)
-            return join_store(urls, tls, place.name, address, has_data=has_data), tls
+            return join_store(urls, tls, options.name, address, has_data=has_data), tls
 
         members, tls = await asyncio.to_thread(prepare)
-        await self._steps.start_store(store_settings(self._layout, place.name, address, members))
+        await self._steps.start_store(store_settings(self._layout, options.name, address, members))
         urls = ",".join(keys.store_urls)
         await asyncio.to_thread(promote_member, urls, tls, address)
         await self._steps.start_scheduler("join", address, admitted.tls)
 
-    def _is_member_of(self, token: Token) -> bool:
+    def _is_in_cluster_of_token(self, token: Token) -> bool:
         """Return whether this host belongs to the cluster of a token already."""
         from cryptography import x509
 
@@ -370,8 +374,11 @@ class Setup:
         if self._steps.unfinished.exists() or not self._layout.node_settings.exists():
             return False
         try:
-            known = x509.load_pem_x509_certificates(files.ca.read_bytes())
+            trusted_cas = x509.load_pem_x509_certificates(files.ca.read_bytes())
         except (OSError, ValueError):
             return False
-        wanted = compressed_point(token.authority)
-        return any(compressed_point(certificate.public_key()) == wanted for certificate in known)  # type: ignore[arg-type]
+        token_ca_key = compressed_point(token.authority)
+        return any(
+            compressed_point(certificate.public_key()) == token_ca_key
+            for certificate in trusted_cas
+        )  # type: ignore[arg-type]

@@ -47,7 +47,7 @@ KEY_BYTES: Final = 32
 POLL_INTERVAL_S: Final = 0.2
 DAEMON_DOWN_TIMEOUT_S: Final = 15.0  # a daemon that is down for so long will not come up by itself
 READY_TIMEOUT_S: Final = 300.0  # generous, for slow disks and emulated CPUs
-_LIMITS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
+_CLIENT_TIMEOUTS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,13 +79,13 @@ class SetupSteps:
 
     # --- before anything is changed ---
 
-    async def address(self, place: HostOptions) -> str:
+    async def address(self, options: HostOptions) -> str:
         """Return this host's advertise address.
 
         Raises:
             FailedPrecondition: None was given, and it cannot be determined.
         """
-        address = place.address or await asyncio.to_thread(default_address, self.layout.root)
+        address = options.address or await asyncio.to_thread(default_address, self.layout.root)
         if not address:
             raise FailedPrecondition(
                 "this machine has several addresses, and it is not clear which one the others "
@@ -96,7 +96,7 @@ class SetupSteps:
 
     async def check(
         self,
-        place: HostOptions,
+        options: HostOptions,
         address: str,
         *,
         is_manager: bool,
@@ -106,7 +106,7 @@ class SetupSteps:
         """Run the preflight checks; warnings are only printed.
 
         Args:
-            place: This host's options.
+            options: This host's options.
             address: Its advertise address.
             is_manager: Whether it will run etcd and a scheduler.
             ranges: The cluster's IP ranges, if known.
@@ -120,8 +120,8 @@ class SetupSteps:
             advertise=address,
             is_manager=is_manager,
             ranges=ranges,
-            docker_host=place.docker_host,
-            is_resumed=self.takes_over or await asyncio.to_thread(self._is_resumed),
+            docker_host=options.docker_host,
+            is_resumed=self.takes_over or await asyncio.to_thread(self._has_partial_setup),
             is_new_cluster=is_new,
         )
         if any(finding.is_fatal for finding in problems):
@@ -138,7 +138,7 @@ class SetupSteps:
                 ),
             )
 
-    def _is_resumed(self) -> bool:
+    def _has_partial_setup(self) -> bool:
         """Return whether an earlier attempt or `dray restore` has run, so etcd may be running."""
         layout = self.layout
         is_member = layout.node_settings.exists() or layout.scheduler_settings.exists()
@@ -151,16 +151,16 @@ class SetupSteps:
         """The marker file that exists while a setup is in progress."""
         return self.layout.settings / "unfinished"
 
-    async def begin(self, verb: str, place: HostOptions) -> None:
+    async def begin(self, command_name: str, options: HostOptions) -> None:
         """Write the marker file, and enable Docker's `live-restore`."""
 
         def begin() -> None:
             for directory in (self.layout.settings, self.layout.data):
                 directory.mkdir(parents=True, exist_ok=True)
-            write_file(self.unfinished, f"dray {verb}\n".encode())
+            write_file(self.unfinished, f"dray {command_name}\n".encode())
 
         await asyncio.to_thread(begin)
-        if reason := await enable_live_restore(self.layout, place.docker_host):
+        if reason := await enable_live_restore(self.layout, options.docker_host):
             self.say(f"warning: containers will stop when the Docker Engine restarts: {reason}")
 
     async def end(self) -> None:
@@ -175,13 +175,13 @@ class SetupSteps:
             write_file(layout.secrets_key, secrets.token_bytes(KEY_BYTES))
         if not layout.store_authority_key.exists():
             write_store_authority(layout, CaBundle(Authority.new(now_unix_s)))
-        lineage = read_store_authority(layout)
-        issue_store_certificate(layout, lineage, address, now_unix_s)
-        return lineage.authority
+        ca_bundle = read_store_authority(layout)
+        issue_store_certificate(layout, ca_bundle, address, now_unix_s)
+        return ca_bundle.authority
 
-    async def start_first_store(self, place: HostOptions, address: str) -> HostPort:
+    async def start_first_store(self, options: HostOptions, address: str) -> HostPort:
         """Start a cluster's first etcd member, wait until it listens, and return its address."""
-        await self.start_store(store_settings(self.layout, place.name, address))
+        await self.start_store(store_settings(self.layout, options.name, address))
         store = HostPort(address, STORE_PORT)
         await self.until("etcd", lambda: _accepts_connections(store))
         return store
@@ -197,7 +197,7 @@ class SetupSteps:
 
         await self._start("etcd", write)
 
-    async def start_scheduler(self, verb: str, address: str, tls: Tls) -> None:
+    async def start_scheduler(self, command_name: str, address: str, tls: Tls) -> None:
         """Start the scheduler, and wait until it responds to a client with these credentials."""
         layout = self.layout
         store = layout.store_identity
@@ -211,15 +211,15 @@ class SetupSteps:
             "advertise": str(HostPort(address, API_PORT)),
             "data_dir": str(layout.data / "scheduler"),
         }
-        await self._start_program("scheduler", verb, settings)
+        await self._start_dray_daemon("scheduler", command_name, settings)
 
-        async def answers() -> bool:
+        async def is_responding() -> bool:
             host = HostPort(address, API_PORT)
-            async with Client([host], tls=tls, limits=_LIMITS) as client:
+            async with Client([host], tls=tls, limits=_CLIENT_TIMEOUTS) as client:
                 await client.get_cluster_info()
             return True
 
-        await self.until("scheduler", answers)
+        await self.until("scheduler", is_responding)
 
     async def remove_scheduler(self) -> None:
         """Stop and remove the scheduler of a host that continues as a worker."""
@@ -232,17 +232,22 @@ class SetupSteps:
         await asyncio.to_thread(remove)
 
     async def start_first_node(
-        self, verb: str, place: HostOptions, address: str, authority: Authority, admin: Tls
+        self,
+        command_name: str,
+        options: HostOptions,
+        address: str,
+        authority: Authority,
+        admin: Tls,
     ) -> None:
         """Start the node of a cluster's first manager, and wait until it is ready."""
         node_id = await asyncio.to_thread(self.node_id)
         host = HostPort(address, API_PORT)
-        node_tls = await self.first_identity(host, place.name, node_id, authority, admin)
+        node_tls = await self.first_identity(host, options.name, node_id, authority, admin)
         await asyncio.to_thread(self.write_identity, node_tls)
-        await self.start_node(verb, place, address, [str(host)])
+        await self.start_node(command_name, options, address, [str(host)])
 
         async def is_ready() -> bool:
-            async with Client([host], tls=admin, limits=_LIMITS) as client:
+            async with Client([host], tls=admin, limits=_CLIENT_TIMEOUTS) as client:
                 nodes = (await client.list_nodes()).nodes
             matching = (node for node in nodes if node.record.node_id == node_id)
             return any(node.condition is NodeCondition.READY for node in matching)
@@ -261,9 +266,9 @@ class SetupSteps:
             AlreadyExists: Another node has its name.
             DrayError: The scheduler does not respond.
         """
-        async with Client([host], tls=admin, limits=_LIMITS) as client:
-            known = {node.record.node_id for node in (await client.list_nodes()).nodes}
-            if not known or node_id in known:
+        async with Client([host], tls=admin, limits=_CLIENT_TIMEOUTS) as client:
+            node_ids = {node.record.node_id for node in (await client.list_nodes()).nodes}
+            if not node_ids or node_id in node_ids:
                 return self.issued(authority, Identity(IdentityKind.NODE, node_id))
             token = Token.new(authority.key.public_key())
             token_ca = token.derive_ca(self.clock.unix_s())
@@ -271,19 +276,19 @@ class SetupSteps:
         return (await join_with_token(host, token.text, node_id=node_id, node_name=name)).tls
 
     async def start_node(
-        self, verb: str, place: HostOptions, address: str, schedulers: Sequence[str]
+        self, command_name: str, options: HostOptions, address: str, schedulers: Sequence[str]
     ) -> None:
         """Start the node, with the certificate that this host has."""
         layout = self.layout
         identity = layout.identity
         settings = {
             "scheduler": list(schedulers),
-            "name": place.name,
+            "name": options.name,
             "advertise": address,
             "tls_cert": str(identity.cert),
             "tls_key": str(identity.key),
             "tls_ca": str(identity.ca),
-            "docker_host": place.docker_host,
+            "docker_host": options.docker_host,
             "data_dir": str(layout.node_data),
         }
         try:
@@ -292,17 +297,19 @@ class SetupSteps:
         except FailedPrecondition as error:  # they get the engine's own socket
             self.say(f"warning: {error}")
             is_served = False
-        if await self._start_program("node", verb, settings) and is_served:
+        if await self._start_dray_daemon("node", command_name, settings) and is_served:
             await self.services.restart("docker-api")  # it has read the same settings
 
     async def wait_joined(self) -> None:
-        """Wait until the node has been let into its cluster."""
+        """Wait until the leader has admitted the node."""
         config = self.layout.node_data / "config.json"
         await self.until("node", lambda: asyncio.to_thread(config.exists))
 
-    async def _start_program(self, name: str, verb: str, settings: Mapping[str, Any]) -> bool:
+    async def _start_dray_daemon(
+        self, name: str, command_name: str, settings: Mapping[str, Any]
+    ) -> bool:
         def write() -> bool:
-            has_changed = write_settings(self.layout, name, verb, settings)
+            has_changed = write_settings(self.layout, name, command_name, settings)
             # Variables would win over the file.
             return (self.takes_over and drop_variables(self.layout, name, settings)) or has_changed
 
@@ -331,9 +338,9 @@ class SetupSteps:
         return has_changed
 
     async def until(
-        self, name: str, is_done: Callable[[], Awaitable[bool]], *, is_told: bool = True
+        self, name: str, is_done: Callable[[], Awaitable[bool]], *, report_ready: bool = True
     ) -> None:
-        """Poll `is_done` for a daemon, and then print that it is ready if `is_told` is set.
+        """Poll `is_done` for a daemon, and then print that it is ready if `report_ready` is set.
 
         Raises:
             FailedPrecondition: It does not run, or is not ready after `READY_TIMEOUT_S`.
@@ -344,7 +351,7 @@ class SetupSteps:
             reason = ""
             try:
                 if await is_done():
-                    if is_told:
+                    if report_ready:
                         self.say(f"{name:<10} ready")
                     return
             except DrayError as error:

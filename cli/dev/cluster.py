@@ -34,7 +34,7 @@ STOP_TIMEOUT_S: Final = 20.0  # from SIGTERM to SIGKILL
 FATAL_EXITS_PER_MINUTE: Final = 5
 ETCD_QUOTA_BYTES: Final = 2 * 1024**3
 CALL_TIMEOUT_S: Final = 2.0  # for one call to a starting scheduler
-_LIMITS: Final = ClientLimits(
+_CLIENT_TIMEOUTS: Final = ClientLimits(
     call_s=CALL_TIMEOUT_S, attempt_s=CALL_TIMEOUT_S, unreachable_s=CALL_TIMEOUT_S
 )
 
@@ -79,7 +79,7 @@ class DevCluster:
         """Prepare the cluster without starting it; `report` receives progress messages."""
         self._settings = settings
         self._report = report
-        self._logs = settings.data / "log"
+        self._log_directory = settings.data / "log"
 
     @contextlib.asynccontextmanager
     async def up(self) -> AsyncIterator[ProcessSupervisor]:
@@ -91,22 +91,22 @@ class DevCluster:
             FailedPrecondition: Something is missing on this host, or did not come up; the message
                 says what and why. Nothing runs any more.
         """
-        lock = await asyncio.to_thread(self._prepare)
-        programs = (self._etcd(), self._scheduler(), self._node())
-        supervisor = create_supervisor(programs, self._logs, self._report)
+        lock = await asyncio.to_thread(self._check_host_and_lock)
+        programs = (self._etcd_program(), self._scheduler_program(), self._node_program())
+        supervisor = create_supervisor(programs, self._log_directory, self._report)
         try:
             await self._wait_for_free_ports()
             for program in programs:
                 took_s = await supervisor.start_and_wait_until_ready(program.name)
                 self._report(f"{program.name:<10} ready in {took_s:.1f} s")
                 if program.name == "etcd":
-                    await self._init(supervisor)
+                    await self._run_dray_init(supervisor)
             yield supervisor
         finally:
             await supervisor.stop_all()
             os.close(lock)
 
-    def _prepare(self) -> int:
+    def _check_host_and_lock(self) -> int:
         """Check the prerequisites, create the directories and take the lock."""
         if shutil.which("etcd") is None:
             raise FailedPrecondition(
@@ -119,8 +119,8 @@ class DevCluster:
                 f"no Docker Engine listens at {socket}",
                 hint="start it, or name its socket with --docker-host unix:///PATH",
             )
-        self._logs.mkdir(parents=True, exist_ok=True, mode=0o700)
-        return _lock(self._settings.data)
+        self._log_directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        return _lock_data_directory(self._settings.data)
 
     async def _wait_for_free_ports(self) -> None:
         """Wait until leftovers of a killed `dray dev` free the ports; they would look ready."""
@@ -128,7 +128,7 @@ class DevCluster:
         ports = (settings.etcd_port, settings.etcd_port + 1, settings.api_port)
         for port in (*ports, settings.metrics_port, settings.metrics_port + 1):
             for _ in range(round(STOP_TIMEOUT_S / POLL_INTERVAL_S)):
-                if not await _port_probe(port)():
+                if not await _create_port_probe(port)():
                     break
                 await asyncio.sleep(POLL_INTERVAL_S)
             else:
@@ -136,7 +136,7 @@ class DevCluster:
                     f"port {port} of this machine is in use", hint="is another `dray dev` running?"
                 )
 
-    async def _init(self, supervisor: ProcessSupervisor) -> None:
+    async def _run_dray_init(self, supervisor: ProcessSupervisor) -> None:
         """Run `dray init`, which does nothing if an earlier run created the cluster."""
         command = (*DRAY, "init", "--if-absent", "--etcd", self._settings.etcd_url)
         process = await asyncio.create_subprocess_exec(
@@ -158,7 +158,7 @@ class DevCluster:
         if process.returncode:
             raise FailedPrecondition(f"`dray init` failed: {output.decode().strip()}")
 
-    def _etcd(self) -> Program:
+    def _etcd_program(self) -> Program:
         settings = self._settings
         peer = f"http://{HOST}:{settings.etcd_port + 1}"
         flags = {
@@ -173,9 +173,9 @@ class DevCluster:
             "log-level": "warn",
         }
         command = ("etcd", *(f"--{name}={value}" for name, value in flags.items()))
-        return _create_program("etcd", command, _port_probe(settings.etcd_port))
+        return _create_program("etcd", command, _create_port_probe(settings.etcd_port))
 
-    def _scheduler(self) -> Program:
+    def _scheduler_program(self) -> Program:
         settings = self._settings
         command = (
             *(*DRAY, "scheduler", "run"),
@@ -186,7 +186,7 @@ class DevCluster:
         )
         return _create_program("scheduler", command, self._has_leader)
 
-    def _node(self) -> Program:
+    def _node_program(self) -> Program:
         settings = self._settings
         command = (
             *(*DRAY, "node", "run"),
@@ -196,16 +196,16 @@ class DevCluster:
             *("--docker-host", settings.docker_host),
             *("--data", str(settings.data / "node")),
         )
-        return _create_program("node", command, self._has_node)
+        return _create_program("node", command, self._has_ready_node)
 
     async def _has_leader(self) -> bool:
-        async with Client([self._settings.api], limits=_LIMITS) as client:
+        async with Client([self._settings.api], limits=_CLIENT_TIMEOUTS) as client:
             with contextlib.suppress(DrayError):
                 return (await client.get_status()).leader is not None
         return False
 
-    async def _has_node(self) -> bool:
-        async with Client([self._settings.api], limits=_LIMITS) as client:
+    async def _has_ready_node(self) -> bool:
+        async with Client([self._settings.api], limits=_CLIENT_TIMEOUTS) as client:
             with contextlib.suppress(DrayError):
                 nodes = (await client.list_nodes()).nodes
                 return any(node.condition is NodeCondition.READY for node in nodes)
@@ -236,7 +236,7 @@ def _create_program(
     return Program(name, command, stop_timeout_s=STOP_TIMEOUT_S, readiness_probe=readiness_probe)
 
 
-def _lock(data: Path) -> int:
+def _lock_data_directory(data: Path) -> int:
     """Lock the data directory, which two clusters would corrupt; return the descriptor."""
     lock = take_lock(data / "lock")
     if lock is None:
@@ -246,7 +246,7 @@ def _lock(data: Path) -> int:
     return lock
 
 
-def _port_probe(port: int) -> Callable[[], Awaitable[bool]]:
+def _create_port_probe(port: int) -> Callable[[], Awaitable[bool]]:
     async def is_ready() -> bool:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):

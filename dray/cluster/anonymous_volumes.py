@@ -12,7 +12,7 @@ from typing import Final
 __all__ = ["TASK_ID_LENGTH", "AnonymousKey", "parse_anonymous_key"]
 
 TASK_ID_LENGTH: Final = 6  # characters; enough to tell the volumes of one slot apart
-_KEY: Final = re.compile(r"([^@]+)\.([0-9]+)\.([^.@]+)@(/.*)", re.DOTALL)
+_KEY_PATTERN: Final = re.compile(r"([^@]+)\.([0-9]+)\.([^.@]+)@(/.*)", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,5 +38,5 @@ class AnonymousKey:
 
 def parse_anonymous_key(key: str) -> AnonymousKey | None:
     """Return the parts of a volume's key; None: it is not that of an anonymous volume."""
-    match = _KEY.fullmatch(key)
+    match = _KEY_PATTERN.fullmatch(key)
     return AnonymousKey(match[1], int(match[2]), match[3], match[4]) if match else None

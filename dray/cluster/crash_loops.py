@@ -28,7 +28,7 @@ def record_run(runs_s: tuple[float, ...], ran_s: float, *, is_success: bool) -> 
     """Return a task's short runs after its container has ended by itself."""
     if ran_s >= (SHORT_SUCCESS_MAX_S if is_success else SHORT_RUN_MAX_S):
         return ()
-    if ran_s > max(STREAK_MIN_S, _outlast_threshold_s(max(runs_s, default=0.0))):
+    if ran_s > max(STREAK_MIN_S, _stable_uptime_after_crash_s(max(runs_s, default=0.0))):
         runs_s = ()  # it had recovered
     return (*runs_s, max(0.0, ran_s))[-CRASH_LOOP_RUNS:]
 
@@ -38,7 +38,7 @@ def stable_after_s(runs_s: tuple[float, ...]) -> float:
     if not runs_s or (len(runs_s) == 1 and runs_s[0] > STARTUP_CRASH_MAX_S):
         return 0.0
     # The first run of a streak may be long, when a dependency has just failed.
-    return _outlast_threshold_s(max(runs_s[1:] or runs_s))
+    return _stable_uptime_after_crash_s(max(runs_s[1:] or runs_s))
 
 
 def is_looping(report: AttemptReport, now_unix_s: float) -> bool:
@@ -56,5 +56,5 @@ def restart_count(report: AttemptReport) -> int:
     return max(report.restarts_total, min(report.restarts, report.attempt - 1))
 
 
-def _outlast_threshold_s(ran_s: float) -> float:
+def _stable_uptime_after_crash_s(ran_s: float) -> float:
     return max(WATCH_MIN_S, WATCH_FACTOR * ran_s + WATCH_MARGIN_S)

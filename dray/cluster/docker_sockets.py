@@ -27,7 +27,7 @@ QUESTIONS: Final = "docker-questions.sock"
 """File names of the full-access and read-only sockets in the node's runtime directory."""
 
 _SOCKET_DIRECTORIES: Final = frozenset({"/run", "/var/run"})
-_SOCKETS: Final = frozenset(
+_DOCKER_SOCKET_PATHS: Final = frozenset(
     {*(f"{directory}/{ALL_CALLS}" for directory in _SOCKET_DIRECTORIES), "/run/dray/docker.sock"}
 )
 _SHARED_PROPAGATIONS: Final = frozenset({"shared", "rshared"})
@@ -86,37 +86,41 @@ def with_cluster(
             existing file, and would otherwise create one on the node.
     """
     result: list[Mount] = []
-    taken = {_normalize(mount.target) for mount in mounts}
+    mount_targets = {_normalize_path(mount.target) for mount in mounts}
     for mount in mounts:
-        if _is_socket(mount):
+        if _is_socket_mount(mount):
             mount = replace(mount, source=sockets.of(mount))
         result.append(mount)
-        inside = posixpath.join(_normalize(mount.target), ALL_CALLS)
-        if in_folders and _has_socket(mount) and inside not in taken:
+        socket_target = posixpath.join(_normalize_path(mount.target), ALL_CALLS)
+        if in_folders and _is_socket_directory_mount(mount) and socket_target not in mount_targets:
             result.append(
-                Mount(MountKind.BIND, sockets.of(mount), inside, read_only=mount.read_only)
+                Mount(MountKind.BIND, sockets.of(mount), socket_target, read_only=mount.read_only)
             )
     return tuple(result)
 
 
 def _socket_mounts(container: ContainerSpec) -> list[Mount]:
-    return [mount for mount in container.mounts if _is_socket(mount) or _has_socket(mount)]
+    return [
+        mount
+        for mount in container.mounts
+        if _is_socket_mount(mount) or _is_socket_directory_mount(mount)
+    ]
 
 
-def _is_socket(mount: Mount) -> bool:
-    return mount.kind is MountKind.BIND and _normalize(mount.source) in _SOCKETS
+def _is_socket_mount(mount: Mount) -> bool:
+    return mount.kind is MountKind.BIND and _normalize_path(mount.source) in _DOCKER_SOCKET_PATHS
 
 
-def _has_socket(mount: Mount) -> bool:
+def _is_socket_directory_mount(mount: Mount) -> bool:
     """Return whether a mount is the directory that contains the socket.
 
     Shared propagation is excluded: a nested mount would change the node's own directory.
     """
-    if mount.kind is not MountKind.BIND or _normalize(mount.source) not in _SOCKET_DIRECTORIES:
+    if mount.kind is not MountKind.BIND or _normalize_path(mount.source) not in _SOCKET_DIRECTORIES:
         return False
     return mount.bind is None or mount.bind.propagation not in _SHARED_PROPAGATIONS
 
 
-def _normalize(path: str) -> str:
+def _normalize_path(path: str) -> str:
     """Normalize an absolute path; `normpath` alone keeps two leading slashes."""
     return "/" + posixpath.normpath(path).lstrip("/")

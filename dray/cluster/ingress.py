@@ -57,13 +57,13 @@ REQUESTS: Final = "requests.log"
 SOCKET: Final = "admin.sock"
 ACME_URL: Final = "https://acme-v02.api.letsencrypt.org/directory"
 
-_ACCESS_LOG: Final = "access-log"
+_ACCESS_LOG_LABEL: Final = "access-log"
 # Suffixes for which no public CA issues certificates (RFC 2606, 6761, 6762, 8375, and ICANN).
-_PRIVATE_SUFFIXES: Final = (
+_PRIVATE_DOMAIN_SUFFIXES: Final = (
     "test", "invalid", "localhost", "local", "internal", "home.arpa", "lan", "home", "corp",
     "intranet", "private", "localdomain",
 )  # fmt: skip
-_PORTS: Final = tuple(
+_PROXY_PORTS: Final = tuple(
     PublishedPort(port, port, protocol=protocol, mode=PublishMode.HOST)
     for port, protocol in (
         (80, PortProtocol.TCP),
@@ -91,7 +91,7 @@ class Acme:
 def is_public(host: str) -> bool:
     """Return whether a public CA may certify a host name."""
     return "." in host.removeprefix("*.") and not any(
-        host == end or host.endswith(f".{end}") for end in _PRIVATE_SUFFIXES
+        host == suffix or host.endswith(f".{suffix}") for suffix in _PRIVATE_DOMAIN_SUFFIXES
     )
 
 
@@ -130,10 +130,10 @@ def proxy_project(
         "acme-url": acme.url,
         "acme-authority": acme.authority,
         "acme-email": acme.email,
-        _ACCESS_LOG: "true" if has_access_log else "",
+        _ACCESS_LOG_LABEL: "true" if has_access_log else "",
     }
-    given = string_map({name: text for name, text in labels.items() if text})
-    return ProjectSpec(PROXY.project, (service,), labels=given)
+    nonempty_labels = string_map({name: text for name, text in labels.items() if text})
+    return ProjectSpec(PROXY.project, (service,), labels=nonempty_labels)
 
 
 def acme_of(project: ProjectSpec) -> Acme:
@@ -148,9 +148,9 @@ def acme_of(project: ProjectSpec) -> Acme:
 
 def logs_requests(project: ProjectSpec) -> bool:
     """Return whether the proxies log each request."""
-    return _ACCESS_LOG in dict(project.labels)
+    return _ACCESS_LOG_LABEL in dict(project.labels)
 
 
 def with_ports_of_proxy(key: ServiceKey, spec: ServiceSpec) -> ServiceSpec:
     """Add the proxy's ports to its service spec; it listens in the host network."""
-    return replace(spec, ports=_PORTS) if key == PROXY else spec
+    return replace(spec, ports=_PROXY_PORTS) if key == PROXY else spec

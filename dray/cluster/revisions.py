@@ -40,7 +40,7 @@ def has_served(record: ServiceRecord, kept: Sequence[ServiceRecord]) -> bool:
 def last_served(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
     """Return the last revision that served and differs from the newest, which is `kept[0]`."""
     older = (record for record in kept[1:] if has_served(record, kept))
-    return next((record for record in older if _is_alternative(record, kept[0])), None)
+    return next((record for record in older if _is_rollback_candidate(record, kept[0])), None)
 
 
 def revert_target(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
@@ -51,7 +51,7 @@ def revert_target(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
     """
     if (served := last_served(kept)) is not None:
         return served
-    alternatives = [record for record in kept[1:] if _is_alternative(record, kept[0])]
+    alternatives = [record for record in kept[1:] if _is_rollback_candidate(record, kept[0])]
     if not alternatives:
         return next((record for record in kept[1:] if has_served(record, kept)), None)
     if any(record.outcome is RevisionOutcome.SERVED for record in kept):
@@ -61,6 +61,6 @@ def revert_target(kept: Sequence[ServiceRecord]) -> ServiceRecord | None:
     return next(untried, None)
 
 
-def _is_alternative(record: ServiceRecord, newest: ServiceRecord) -> bool:
+def _is_rollback_candidate(record: ServiceRecord, newest: ServiceRecord) -> bool:
     """Return whether a revision has other content, and was not just stopped for a while."""
     return not record.spec.is_stopped and rollback_spec(record.spec, newest.spec) != newest.spec

@@ -86,10 +86,12 @@ FIELDS: Final[Mapping[str, str]] = {
 }
 """Every field name that a log line may use, and what it means. One word per thing."""
 
-_HIDDEN: Final = "<hidden>"
-_DEPTH_MAX: Final = 6  # nesting depth searched for secrets
-_SECRET_NAME = re.compile(r"passw(or)?d|secret|token|credential|private_key|material|authorization")
-_URL_PASSWORD = re.compile(r"(://[^/\s:@]*):[^/\s@]+@")
+_REDACTED_TEXT: Final = "<hidden>"
+_REDACTION_DEPTH_MAX: Final = 6  # nesting depth searched for secrets
+_SECRET_NAME_PATTERN = re.compile(
+    r"passw(or)?d|secret|token|credential|private_key|material|authorization"
+)
+_URL_PASSWORD_PATTERN = re.compile(r"(://[^/\s:@]*):[^/\s@]+@")
 
 
 class LogFormat(enum.Enum):
@@ -148,13 +150,13 @@ def configure(
         log_format: How lines look.
         stream: Where they go; standard output by default.
     """
-    _load_structlog()
+    _import_structlog_without_rich()
     import structlog
 
     output = stream or sys.stdout
     is_pretty = log_format is LogFormat.PRETTY or (log_format is LogFormat.AUTO and output.isatty())
     shared = _shared_processors()
-    renderer = _renderers(is_pretty)
+    renderer = _create_renderers(is_pretty)
     structlog.configure(
         processors=[*shared, *renderer],
         wrapper_class=structlog.make_filtering_bound_logger(level.number),
@@ -164,7 +166,7 @@ def configure(
     _route_stdlib_logging(shared, renderer, output)
 
 
-def _load_structlog() -> None:
+def _import_structlog_without_rich() -> None:
     """Import structlog without rich, which it would only use for tracebacks: 4 MB a daemon."""
     if "rich" in sys.modules:
         return
@@ -186,7 +188,7 @@ def _shared_processors() -> list[Processor]:
     ]
 
 
-def _renderers(is_pretty: bool) -> list[Processor]:
+def _create_renderers(is_pretty: bool) -> list[Processor]:
     """Return the processors that render a line. Tracebacks omit locals, which may be secret.
 
     Args:
@@ -304,18 +306,18 @@ def redact(value: object, name: str = "", depth: int = 0) -> object:
     Hides values whose field name suggests a secret, and passwords in URLs. Other objects appear as
     their `repr`, in which secret types hide their content.
     """
-    if _SECRET_NAME.search(name.lower()) and value is not None:
-        return _HIDDEN
+    if _SECRET_NAME_PATTERN.search(name.lower()) and value is not None:
+        return _REDACTED_TEXT
     match value:
         case None | bool() | int() | float():
             return value
         case enum.Enum():
             return value.name.lower()
         case str():
-            return _URL_PASSWORD.sub(rf"\1:{_HIDDEN}@", value)
+            return _URL_PASSWORD_PATTERN.sub(rf"\1:{_REDACTED_TEXT}@", value)
         case bytes() | bytearray() | memoryview():
             return f"<{len(value)} bytes>"
-        case _ if depth >= _DEPTH_MAX:
+        case _ if depth >= _REDACTION_DEPTH_MAX:
             return "…"
         case Mapping():
             return {str(k): redact(v, str(k), depth + 1) for k, v in value.items()}

@@ -50,22 +50,24 @@ class MetricsServer:
         host, port = self._address.host, self._address.port
         try:
             family = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0][0]
-            is_any = family == socket.AF_INET6 and host == "::" and socket.has_dualstack_ipv6()
-            listening = socket.create_server(
-                (host, port), family=family, backlog=LISTEN_BACKLOG, dualstack_ipv6=is_any
+            is_dual_stack = (
+                family == socket.AF_INET6 and host == "::" and socket.has_dualstack_ipv6()
+            )
+            listener = socket.create_server(
+                (host, port), family=family, backlog=LISTEN_BACKLOG, dualstack_ipv6=is_dual_stack
             )
         except OSError as error:
             raise FailedPrecondition(
                 f"cannot listen on {self._address} for metrics: {error.strerror}",
                 hint="choose another address with --metrics-listen",
             ) from error
-        ended, end = os.pipe()
-        thread = threading.Thread(target=self._serve, args=(listening, ended), name="metrics")
+        stop_read_fd, stop_write_fd = os.pipe()
+        thread = threading.Thread(target=self._serve, args=(listener, stop_read_fd), name="metrics")
         thread.daemon = True
         thread.start()
 
         def stop() -> None:
-            os.close(end)
+            os.close(stop_write_fd)
             thread.join(STOP_TIMEOUT_S)
 
         self._stop_thread = stop
@@ -76,16 +78,16 @@ class MetricsServer:
             self._stop_thread()
             self._stop_thread = None
 
-    def _serve(self, listening: socket.socket, ended: int) -> None:
-        """Answer requests until the other end of a pipe is closed."""
-        with listening, open(ended, "rb"):
+    def _serve(self, listener: socket.socket, stop_read_fd: int) -> None:
+        """Serve requests until the write end of the pipe is closed."""
+        with listener, open(stop_read_fd, "rb"):
             server = None
-            while ended not in select.select([listening.fileno(), ended], [], [])[0]:
-                server = server or _create_server(listening, self._make_collector())
+            while stop_read_fd not in select.select([listener.fileno(), stop_read_fd], [], [])[0]:
+                server = server or _create_server(listener, self._make_collector())
                 server.handle_request()
 
 
-def _create_server(listening: socket.socket, metrics: Collector) -> BaseServer:
+def _create_server(listener: socket.socket, metrics: Collector) -> BaseServer:
     """Return a WSGI server for a socket that is already listening."""
     from socketserver import ThreadingMixIn
     from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
@@ -102,10 +104,10 @@ def _create_server(listening: socket.socket, metrics: Collector) -> BaseServer:
     Handler.timeout = REQUEST_TIMEOUT_S
     registry = CollectorRegistry(auto_describe=False)
     registry.register(metrics)
-    host, port = listening.getsockname()[:2]
+    host, port = listener.getsockname()[:2]
     server = Server((host, port), Handler, bind_and_activate=False)
     server.socket.close()
-    server.socket = listening
+    server.socket = listener
     server.server_name, server.server_port = host, port
     server.setup_environ()
     server.set_app(make_wsgi_app(registry))

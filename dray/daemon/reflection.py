@@ -20,19 +20,19 @@ class LateReflection(grpc.GenericRpcHandler):
 
     def __init__(self, names: Sequence[str]) -> None:
         """Advertise the services with these names."""
-        self._names = names
-        self._method: Any = None
+        self._service_names = names
+        self._cached_handler: Any = None
 
     def service(self, handler_call_details: grpc.HandlerCallDetails) -> Any:
         """Return the handler of a call; None: it is for another service."""
         if handler_call_details.method != f"/{REFLECTION}/ServerReflectionInfo":
             return None
-        if self._method is None:
+        if self._cached_handler is None:
             from grpc_reflection.v1alpha import reflection, reflection_pb2
 
-            self._method = grpc.stream_stream_rpc_method_handler(
-                reflection.aio.ReflectionServicer(self._names).ServerReflectionInfo,
+            self._cached_handler = grpc.stream_stream_rpc_method_handler(
+                reflection.aio.ReflectionServicer(self._service_names).ServerReflectionInfo,
                 request_deserializer=reflection_pb2.ServerReflectionRequest.FromString,
                 response_serializer=reflection_pb2.ServerReflectionResponse.SerializeToString,
             )
-        return self._method
+        return self._cached_handler

@@ -70,7 +70,7 @@ __all__ = [
 
 CONFIG_BYTES_MAX: Final = 1_048_576
 LABELS_MAX: Final = 100  # labels of one node
-_HIDDEN: Final = "<hidden>"
+_REDACTED_TEXT: Final = "<hidden>"
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +127,7 @@ def _as_validator(read: Callable[[Any], object]) -> Callable[[Any], object]:
     return checked
 
 
-def _join_list(value: object) -> str:
+def _join_with_commas(value: object) -> str:
     """Join a list with commas; convert anything else to a string."""
     if isinstance(value, list | tuple):
         return ",".join(map(str, value))
@@ -156,7 +156,7 @@ def _parse_labels(value: object) -> StringMap:
     if isinstance(value, Mapping):
         pairs = [(str(key), str(text)) for key, text in value.items()]
     else:
-        parts = value.split(",") if isinstance(value, str) else _as_list(value)
+        parts = value.split(",") if isinstance(value, str) else _to_label_list(value)
         pairs = [_parse_label(str(part)) for part in parts if str(part).strip()]
     if len({key for key, _ in pairs}) != len(pairs):
         raise InvalidRequest("the same label occurs twice")
@@ -165,10 +165,10 @@ def _parse_labels(value: object) -> StringMap:
     return string_map(dict(pairs))
 
 
-def _as_list(value: object) -> list[object]:
+def _to_label_list(value: object) -> list[object]:
     if not isinstance(value, list | tuple):
         raise InvalidRequest("must be a table or a list of KEY=VALUE")
-    # A `StringMap` is what an earlier reading left.
+    # An already parsed `StringMap` holds pairs.
     return ["=".join(item) if isinstance(item, tuple) else item for item in value]
 
 
@@ -183,7 +183,7 @@ def _is_number(text: str) -> bool:
     return text.replace(".", "", 1).isdecimal()
 
 
-def _address_and_port(value: object) -> HostPort:
+def _parse_address_and_port(value: object) -> HostPort:
     return value if isinstance(value, HostPort) else parse_host_port(str(value))
 
 
@@ -191,20 +191,20 @@ Address = Annotated[str, BeforeValidator(_as_validator(lambda value: parse_host(
 """An IP address or host name."""
 
 AddressAndPort = Annotated[
-    HostPort, PlainValidator(_as_validator(_address_and_port)), Flag(metavar="ADDR:PORT")
+    HostPort, PlainValidator(_as_validator(_parse_address_and_port)), Flag(metavar="ADDR:PORT")
 ]
 """An address with its port."""
 
 AddressesAndPorts = Annotated[
     tuple[HostPort, ...],
-    PlainValidator(_as_validator(lambda value: parse_host_ports(_join_list(value)))),
+    PlainValidator(_as_validator(lambda value: parse_host_ports(_join_with_commas(value)))),
     Flag(metavar="ADDR:PORT[,…]"),
 ]
 """A list of addresses with their ports."""
 
 Urls = Annotated[
     tuple[ServiceUrl, ...],
-    PlainValidator(_as_validator(lambda value: parse_service_urls(_join_list(value)))),
+    PlainValidator(_as_validator(lambda value: parse_service_urls(_join_with_commas(value)))),
     Flag(metavar="URL[,URL…]"),
 ]
 """A list of http or https URLs of one service."""
@@ -242,7 +242,7 @@ class DaemonSettings(BaseSettings):
     model_config = SettingsConfigDict(frozen=True, extra="forbid", validate_default=True)
 
     program: ClassVar[str] = ""
-    _sources: dict[str, str] = PrivateAttr(default_factory=dict)
+    _sources_by_setting: dict[str, str] = PrivateAttr(default_factory=dict)
 
     log_level: LogLevel = Field(
         LogLevel.INFO,
@@ -337,8 +337,8 @@ class DaemonSettings(BaseSettings):
         try:
             settings = cls(**values)
         except ValidationError as error:
-            raise _validation_error(cls, error, values, sources) from None
-        settings._sources.update(sources)
+            raise _build_validation_error(cls, error, values, sources) from None
+        settings._sources_by_setting.update(sources)
         return settings
 
     def describe(self) -> tuple[EffectiveSetting, ...]:
@@ -347,7 +347,7 @@ class DaemonSettings(BaseSettings):
             EffectiveSetting(
                 name,
                 _format_value(name, getattr(self, name)),
-                self._sources.get(name, "default"),
+                self._sources_by_setting.get(name, "default"),
                 field.description or "",
             )
             for name, field in type(self).model_fields.items()
@@ -361,15 +361,17 @@ class DaemonSettings(BaseSettings):
     @classmethod
     def flag_of(cls, field: str) -> str:
         """Return the flag of a setting."""
-        return _flag(cls.model_fields[field]).name or "--" + field.replace("_", "-")
+        return _merge_flag_options(cls.model_fields[field]).name or "--" + field.replace("_", "-")
 
     @classmethod
     def _read_variables(cls, environ: Mapping[str, str]) -> dict[str, Any]:
-        known = {cls.variable_of(field): field for field in (*cls.model_fields, "config")}
+        fields_by_variable = {
+            cls.variable_of(field): field for field in (*cls.model_fields, "config")
+        }
         prefix = cls.variable_of("")
         given = [name for name in environ if name.startswith(prefix)]
-        _reject_unknown(given, known, "the environment")
-        return {known[name]: environ[name] for name in given}
+        _reject_unknown_settings(given, fields_by_variable, "the environment")
+        return {fields_by_variable[name]: environ[name] for name in given}
 
     @classmethod
     def _read_file(cls, path: Path) -> dict[str, Any]:
@@ -384,7 +386,7 @@ class DaemonSettings(BaseSettings):
             values = parse_toml(content)
         except ValueError as error:
             raise InvalidRequest(f"{path} is not TOML: {error}") from error
-        _reject_unknown(values, cls.model_fields, str(path))
+        _reject_unknown_settings(values, cls.model_fields, str(path))
         return values
 
     @classmethod
@@ -410,7 +412,7 @@ class DaemonSettings(BaseSettings):
 
 
 class _Parser(argparse.ArgumentParser):
-    """A parser that raises what is wrong instead of ending the process."""
+    """An argument parser that raises errors instead of exiting."""
 
     def error(self, message: str) -> NoReturn:
         """Raise what is wrong with the command line."""
@@ -418,7 +420,7 @@ class _Parser(argparse.ArgumentParser):
 
 
 def _add_flag(parser: argparse.ArgumentParser, flag: str, name: str, field: FieldInfo) -> None:
-    given = _flag(field)
+    options = _merge_flag_options(field)
     text = (field.description or "").replace("%", "%%")
     if field.is_required():
         text += " Required."
@@ -427,12 +429,12 @@ def _add_flag(parser: argparse.ArgumentParser, flag: str, name: str, field: Fiel
     if field.annotation is bool:
         parser.add_argument(flag, dest=name, action=argparse.BooleanOptionalAction, help=text)
         return
-    action = "append" if given.is_repeated else "store"
-    metavar = given.metavar or name.rpartition("_")[2].upper()
+    action = "append" if options.is_repeated else "store"
+    metavar = options.metavar or name.rpartition("_")[2].upper()
     parser.add_argument(flag, dest=name, action=action, metavar=metavar, help=text)
 
 
-def _flag(field: FieldInfo) -> Flag:
+def _merge_flag_options(field: FieldInfo) -> Flag:
     """Return the field's own `Flag`, else the one of its type."""
     flags = [item for item in field.metadata if isinstance(item, Flag)]
     merged = Flag()
@@ -449,7 +451,7 @@ def _is_secret(field: FieldInfo) -> bool:
     return "SecretStr" in str(field.annotation)
 
 
-def _reject_unknown(given: Iterable[str], known: Iterable[str], source: str) -> None:
+def _reject_unknown_settings(given: Iterable[str], known: Iterable[str], source: str) -> None:
     names = list(known)
     unknown = [name for name in given if name not in names]
     if not unknown:
@@ -462,7 +464,7 @@ def _reject_unknown(given: Iterable[str], known: Iterable[str], source: str) -> 
     )
 
 
-def _validation_error(
+def _build_validation_error(
     settings: type[DaemonSettings],
     error: ValidationError,
     values: Mapping[str, object],
@@ -487,16 +489,16 @@ def _describe_problem(
 ) -> str:
     context = detail.get("ctx", {})
     if detail["type"] == "relation":
-        places = [f"{name} from {sources.get(name, 'default')}" for name in context["fields"]]
-        return f"{context['text']} ({', '.join(places)})"
+        origins = [f"{name} from {sources.get(name, 'default')}" for name in context["fields"]]
+        return f"{context['text']} ({', '.join(origins)})"
     if detail["type"] == "missing":
         return f"{field} is not set: give {settings.flag_of(field)}, {settings.variable_of(field)}"
     is_hidden = _is_secret(settings.model_fields[field])
-    value = _HIDDEN if is_hidden else _truncate(repr(given))
-    return f"{field}: {_reason(field, detail)} ({value} from {sources.get(field, 'default')})"
+    value = _REDACTED_TEXT if is_hidden else _truncate(repr(given))
+    return f"{field}: {_describe_violation(field, detail)} ({value} from {sources.get(field, 'default')})"
 
 
-def _reason(field: str, detail: ErrorDetails) -> str:
+def _describe_violation(field: str, detail: ErrorDetails) -> str:
     """Return what is wrong with a value, with the bound in the setting's own unit."""
     context = detail.get("ctx", {})
     words = {"ge": "at least", "le": "at most", "gt": "more than", "lt": "less than"}
@@ -519,7 +521,7 @@ def _format_value(name: str, value: object) -> str:
         case None:
             return ""
         case SecretStr():
-            return _HIDDEN
+            return _REDACTED_TEXT
         case bool():
             return "true" if value else "false"
         case enum.Enum():

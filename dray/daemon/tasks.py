@@ -41,7 +41,7 @@ __all__ = [
 LOOPS_MAX: Final = 64  # per daemon; loops are few and named, not one per object
 RESTART_BACKOFF: Final = Backoff(first_s=0.2, max_s=30.0)
 HEALTHY_AFTER_S: Final = 60.0  # a loop that ran this long resets its backoff
-STOP_GRACE_S: Final = 30.0  # from the signal to giving up on a clean end; systemd kills after 90 s
+STOP_GRACE_S: Final = 30.0  # from the signal until a graceful shutdown is abandoned
 
 
 class _RunResult(enum.Enum):
@@ -69,7 +69,7 @@ class LoopStatus:
 
 
 @dataclass(slots=True)
-class _Loop:
+class _SupervisedLoop:
     name: str
     run: Callable[[], Awaitable[None]]
     status: LoopStatus
@@ -99,7 +99,7 @@ class Supervisor:
         self._rng = rng
         self._log = log
         self._backoff = backoff
-        self._loops: dict[str, _Loop] = {}
+        self._loops_by_name: dict[str, _SupervisedLoop] = {}
         self._is_started = False
 
     def add(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
@@ -110,13 +110,13 @@ class Supervisor:
             run: Called for every start. It builds its state again and returns when it is done.
         """
         assert not self._is_started, f"loop {name} comes too late"
-        assert name not in self._loops, f"two loops are called {name}"
-        assert len(self._loops) < LOOPS_MAX, f"more than {LOOPS_MAX} loops"
-        self._loops[name] = _Loop(name, run, LoopStatus(name))
+        assert name not in self._loops_by_name, f"two loops are called {name}"
+        assert len(self._loops_by_name) < LOOPS_MAX, f"more than {LOOPS_MAX} loops"
+        self._loops_by_name[name] = _SupervisedLoop(name, run, LoopStatus(name))
 
     def statuses(self) -> tuple[LoopStatus, ...]:
         """Return the status of each loop, in the order they were added."""
-        return tuple(loop.status for loop in self._loops.values())
+        return tuple(loop.status for loop in self._loops_by_name.values())
 
     async def run(self) -> None:
         """Run all loops; return when all are done. Cancelling it cancels them and waits for them.
@@ -128,12 +128,12 @@ class Supervisor:
         self._is_started = True
         try:
             async with asyncio.TaskGroup() as group:
-                for loop in self._loops.values():
+                for loop in self._loops_by_name.values():
                     group.create_task(self._keep_running(loop), name=loop.name)
         except BaseExceptionGroup as errors:
-            raise _first_error(errors) from None
+            raise _first_leaf_exception(errors) from None
 
-    async def _keep_running(self, loop: _Loop) -> None:
+    async def _keep_running(self, loop: _SupervisedLoop) -> None:
         with bound(component=loop.name):
             while await self._run_once(loop) is _RunResult.FAILED:
                 delay_s = self._backoff.delay_s(loop.failures, self._rng)
@@ -142,7 +142,7 @@ class Supervisor:
                     loop.name, False, loop.status.restarts + 1, loop.status.last_error
                 )
 
-    async def _run_once(self, loop: _Loop) -> _RunResult:
+    async def _run_once(self, loop: _SupervisedLoop) -> _RunResult:
         """Run a loop from its start to its end; the one place that catches every exception."""
         start_s = self._clock.monotonic_s()
         loop.status = LoopStatus(
@@ -157,7 +157,7 @@ class Supervisor:
             if self._clock.monotonic_s() - start_s >= HEALTHY_AFTER_S:
                 loop.failures = 0
             loop.failures += 1
-            self._report(loop, error)
+            self._log_loop_failure(loop, error)
             if _is_fatal(error):
                 raise
             return _RunResult.FAILED
@@ -167,7 +167,7 @@ class Supervisor:
         finally:
             loop.status = LoopStatus(loop.name, False, loop.status.restarts, last_error)
 
-    def _report(self, loop: _Loop, error: Exception) -> None:
+    def _log_loop_failure(self, loop: _SupervisedLoop, error: Exception) -> None:
         fields = {"error": str(error), "restarts": loop.status.restarts}
         if isinstance(error, DrayError) and not isinstance(error, InternalError):
             write = self._log.error if _is_fatal(error) else self._log.warning
@@ -182,7 +182,7 @@ def _is_fatal(error: Exception) -> bool:
     return not is_bug and not getattr(error, "retryable", False)
 
 
-def _first_error(errors: BaseExceptionGroup[BaseException]) -> BaseException:
+def _first_leaf_exception(errors: BaseExceptionGroup[BaseException]) -> BaseException:
     """Return the failure that came first; the others are of loops that it cancelled."""
     error: BaseException = errors
     while isinstance(error, BaseExceptionGroup):
@@ -221,7 +221,7 @@ async def first_of(*waits: Awaitable[Any]) -> dict[int, Any]:
     tasks = [asyncio.ensure_future(awaitable) for awaitable in waits]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        return {at: task.result() for at, task in enumerate(tasks) if task in done}
+        return {index: task.result() for index, task in enumerate(tasks) if task in done}
     finally:
         for task in tasks:
             task.cancel()
@@ -257,18 +257,18 @@ async def run_until_signal(
     received: asyncio.Queue[signal.Signals] = asyncio.Queue(maxsize=2)
     task = asyncio.create_task(main, name="main")
     with _queue_signals(signals, received):
-        waiting = asyncio.create_task(received.get(), name="signals")
+        next_signal = asyncio.create_task(received.get(), name="signals")
         try:
-            await asyncio.wait({task, waiting}, return_when=asyncio.FIRST_COMPLETED)
-            if not waiting.done():
+            await asyncio.wait({task, next_signal}, return_when=asyncio.FIRST_COMPLETED)
+            if not next_signal.done():
                 await task
                 return None
-            stop = waiting.result()
+            stop = next_signal.result()
             log.info("stopping on a signal", signal=stop.name)
             task.cancel()
-            waiting = asyncio.create_task(received.get(), name="signals")
+            next_signal = asyncio.create_task(received.get(), name="signals")
             await _wait_for_exit_or_signal(
-                task, waiting, grace_s if callable(grace_s) else lambda: grace_s
+                task, next_signal, grace_s if callable(grace_s) else lambda: grace_s
             )
             if not task.done():
                 raise InternalError("did not stop cleanly", hint="the process ends anyway")
@@ -276,19 +276,21 @@ async def run_until_signal(
                 await task
             return stop
         finally:
-            waiting.cancel()
+            next_signal.cancel()
             task.cancel()
 
 
 async def _wait_for_exit_or_signal(
-    task: asyncio.Task[None], waiting: asyncio.Task[signal.Signals], grace_s: Callable[[], float]
+    task: asyncio.Task[None],
+    next_signal: asyncio.Task[signal.Signals],
+    grace_s: Callable[[], float],
 ) -> None:
     """Return when one of the two is done, or the grace, which may grow meanwhile, is over."""
     loop = asyncio.get_running_loop()
     began_at_s = loop.time()
     while (left_s := began_at_s + grace_s() - loop.time()) > 0:
         done, _ = await asyncio.wait(
-            {task, waiting}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED
+            {task, next_signal}, timeout=left_s, return_when=asyncio.FIRST_COMPLETED
         )
         if done:
             return
@@ -301,12 +303,12 @@ def _queue_signals(
     """Put the signals into the queue while the block runs."""
     loop = asyncio.get_running_loop()
 
-    def take(number: signal.Signals) -> None:
+    def enqueue(number: signal.Signals) -> None:
         with contextlib.suppress(asyncio.QueueFull):
             received.put_nowait(number)
 
     for number in signals:
-        loop.add_signal_handler(number, functools.partial(take, number))
+        loop.add_signal_handler(number, functools.partial(enqueue, number))
     try:
         yield
     finally:

@@ -22,9 +22,9 @@ def active_tools() -> tuple[str, ...]:
 
 
 def _is_active(tool: str) -> bool:
-    command, sign = _STATUS_COMMANDS[tool]
+    command, active_line = _STATUS_COMMANDS[tool]
     try:
-        return sign in run_tool(*command).splitlines()
+        return active_line in run_tool(*command).splitlines()
     except DrayError:  # not installed, or not running
         return False
 

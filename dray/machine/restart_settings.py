@@ -17,10 +17,12 @@ __all__ = [
 SYSCTL_DIRECTORIES: Final = (
     "/etc/sysctl.d", "/run/sysctl.d", "/usr/local/lib/sysctl.d", "/usr/lib/sysctl.d",
 )  # fmt: skip
-_FORWARDING: Final = re.compile(r"^\s*-?net[./]ipv4[./]ip_forward\s*=\s*1\s*$", re.MULTILINE)
-_ENGINE_SETTINGS: Final = Path("/etc/docker/daemon.json")
-_LIVE_RESTORE: Final = '{"live-restore": true}'
-_KEEP_FORWARDING: Final = "echo net.ipv4.ip_forward=1 >/etc/sysctl.d/90-dray.conf"
+_IP_FORWARD_PATTERN: Final = re.compile(
+    r"^\s*-?net[./]ipv4[./]ip_forward\s*=\s*1\s*$", re.MULTILINE
+)
+_DAEMON_JSON_PATH: Final = Path("/etc/docker/daemon.json")
+_LIVE_RESTORE_JSON: Final = '{"live-restore": true}'
+_PERSIST_FORWARDING_COMMAND: Final = "echo net.ipv4.ip_forward=1 >/etc/sysctl.d/90-dray.conf"
 
 
 def restart_problems(
@@ -37,9 +39,9 @@ def restart_problems(
         swarm = info.get("Swarm")
         is_swarm = isinstance(swarm, dict) and swarm.get("LocalNodeState") == "active"
         fix = (
-            f'add "live-restore": true to {_ENGINE_SETTINGS}, then: systemctl reload docker'
+            f'add "live-restore": true to {_DAEMON_JSON_PATH}, then: systemctl reload docker'
             if has_settings
-            else f"echo '{_LIVE_RESTORE}' >{_ENGINE_SETTINGS} && systemctl reload docker"
+            else f"echo '{_LIVE_RESTORE_JSON}' >{_DAEMON_JSON_PATH} && systemctl reload docker"
         )
         yield (
             "containers stop whenever the Docker Engine restarts (live-restore is "
@@ -52,13 +54,13 @@ def restart_problems(
         yield (
             "the Docker Engine will not start after the next boot: its nftables backend "
             "needs IP forwarding to be enabled before",
-            _KEEP_FORWARDING,
+            _PERSIST_FORWARDING_COMMAND,
         )
 
 
 def has_engine_settings() -> bool:
     """Return whether Docker's daemon.json exists."""
-    return _ENGINE_SETTINGS.exists()
+    return _DAEMON_JSON_PATH.exists()
 
 
 def is_forwarding_persistent(
@@ -68,10 +70,10 @@ def is_forwarding_persistent(
     files = [file]
     for directory in folders:
         files += Path(directory).glob("*.conf")
-    return any(_FORWARDING.search(_read_text(file)) for file in files)
+    return any(_IP_FORWARD_PATTERN.search(_read_text_or_empty(file)) for file in files)
 
 
-def _read_text(file: Path) -> str:
+def _read_text_or_empty(file: Path) -> str:
     try:
         return file.read_text(errors="replace")
     except OSError:

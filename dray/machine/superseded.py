@@ -16,7 +16,7 @@ from dray.utils.atomic_files import write_file
 
 __all__ = ["Superseded", "mark_superseded", "read_superseded"]
 
-_FILE: Final = "superseded"
+_MARKER_FILE_NAME: Final = "superseded"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,12 +51,12 @@ def mark_superseded(etcd_data: Path, successor: HostPort) -> None:
     Raises:
         DrayError: The disk is full or broken.
     """
-    write_file(etcd_data / _FILE, f"{successor}\n".encode())
+    write_file(etcd_data / _MARKER_FILE_NAME, f"{successor}\n".encode())
 
 
 def read_superseded(etcd_data: Path) -> Superseded | None:
     """Return the marker of an etcd data directory; None: it has none. Blocks on the disk."""
-    path = etcd_data / _FILE
+    path = etcd_data / _MARKER_FILE_NAME
     try:
         return Superseded(path, parse_host_port(path.read_text("ascii", "replace").strip()))
     except OSError:

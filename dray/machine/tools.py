@@ -35,7 +35,7 @@ def run_tool(*argv: str, text: str = "") -> str:
         CommandFailed: It exited with an error.
     """
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             argv,
             input=text,
             capture_output=True,
@@ -55,7 +55,7 @@ def run_tool(*argv: str, text: str = "") -> str:
         ) from error
     except subprocess.TimeoutExpired as error:
         raise DeadlineExceeded(f"{argv[0]} did not end within {TOOL_TIMEOUT_S:g} s") from error
-    if done.returncode:
-        output = " ".join((done.stderr or done.stdout).split())[:OUTPUT_CHARACTERS_MAX]
-        raise CommandFailed(f"{' '.join(argv)}: {output or f'exit status {done.returncode}'}")
-    return done.stdout
+    if result.returncode:
+        output = " ".join((result.stderr or result.stdout).split())[:OUTPUT_CHARACTERS_MAX]
+        raise CommandFailed(f"{' '.join(argv)}: {output or f'exit status {result.returncode}'}")
+    return result.stdout

@@ -16,8 +16,8 @@ import h11
 
 __all__ = ["HttpResponse", "Transport", "send_request"]
 
-_READ_BYTES: Final = 65_536
-_HEAD_BYTES_MAX: Final = 1_048_576
+_READ_CHUNK_BYTES: Final = 65_536
+_RESPONSE_HEADERS_BYTES_MAX: Final = 1_048_576
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +34,7 @@ class Transport:
         async def send(data: bytes) -> None:
             writer.write(data)  # no drain: a server may respond before it has read the whole body
 
-        return cls(send, lambda: reader.read(_READ_BYTES))
+        return cls(send, lambda: reader.read(_READ_CHUNK_BYTES))
 
 
 class HttpResponse:
@@ -90,7 +90,7 @@ async def send_request(
         h11.ProtocolError: The request is malformed, or the response is cut off or not HTTP.
         OSError: The connection failed.
     """
-    parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=_HEAD_BYTES_MAX)
+    parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=_RESPONSE_HEADERS_BYTES_MAX)
     fields = [*headers, ("Connection", "close")]
     if body:
         fields.append(("Content-Length", str(len(body))))

@@ -28,7 +28,7 @@ def _stable_hash(key: Any) -> int:
 class ShardedMapView(Mapping[_K, _V]):
     """An immutable snapshot of a `ShardedMap`."""
 
-    __slots__ = ("_number", "_number_of", "_owner", "_parts", "_written")
+    __slots__ = ("_hash_key", "_shards", "_source_map", "_view_sequence", "_written_key_history")
 
     def __init__(
         self,
@@ -47,34 +47,36 @@ class ShardedMapView(Mapping[_K, _V]):
             number: How many views there were before it.
             written: The keys written between the last views, the last one's last.
         """
-        self._parts = parts
-        self._number_of = number_of
-        self._owner = owner
-        self._number = number
-        self._written = written
+        self._shards = parts
+        self._hash_key = number_of
+        self._source_map = owner
+        self._view_sequence = number
+        self._written_key_history = written
 
     def written_since(self, before: ShardedMapView[_K, _V]) -> set[_K] | None:
         """Return the keys written since an earlier view, or None if they are no longer tracked."""
-        needed = self._number - before._number
-        if self._owner is not before._owner or not 0 <= needed <= len(self._written):
+        needed = self._view_sequence - before._view_sequence
+        if self._source_map is not before._source_map or not 0 <= needed <= len(
+            self._written_key_history
+        ):
             return None
-        recent = self._written[len(self._written) - needed :]
+        recent = self._written_key_history[len(self._written_key_history) - needed :]
         return {key for keys in recent for key in keys}
 
     @property
     def parts(self) -> tuple[dict[_K, _V], ...]:
         """The parts, only to be read."""
-        return self._parts
+        return self._shards
 
     def __getitem__(self, key: _K) -> _V:
-        return self._parts[self._number_of(key) % len(self._parts)][key]
+        return self._shards[self._hash_key(key) % len(self._shards)][key]
 
     def __iter__(self) -> Iterator[_K]:
-        for part in self._parts:
+        for part in self._shards:
             yield from part
 
     def __len__(self) -> int:
-        return sum(map(len, self._parts))
+        return sum(map(len, self._shards))
 
 
 def changed_keys(before: Mapping[_K, _V], after: Mapping[_K, _V]) -> list[_K]:
@@ -113,81 +115,88 @@ class ShardedMap(Generic[_K, _V]):
             number_of: Gives the number that decides, modulo `parts`, which part a key is in.
             written_keys_max: How many keys written between the last views are remembered.
         """
-        self._number_of = number_of
+        self._hash_key = number_of
         self._written_keys_max = written_keys_max
-        self._parts: list[dict[_K, _V]] = [{} for _ in range(parts)]
-        self._is_shared = [False] * parts
-        self._view: ShardedMapView[_K, _V] | None = None
-        self._number = 0
-        self._pending_keys: set[_K] = set()
-        self._written: tuple[frozenset[_K], ...] = ()
+        self._shards: list[dict[_K, _V]] = [{} for _ in range(parts)]
+        self._is_shard_shared = [False] * parts
+        self._cached_view: ShardedMapView[_K, _V] | None = None
+        self._view_sequence = 0
+        self._keys_written_since_view: set[_K] = set()
+        self._written_key_history: tuple[frozenset[_K], ...] = ()
 
     def __len__(self) -> int:
-        return sum(map(len, self._parts))
+        return sum(map(len, self._shards))
 
     def __iter__(self) -> Iterator[_K]:
-        for part in self._parts:
+        for part in self._shards:
             yield from part
 
     def get(self, key: _K) -> _V | None:
         """Return a value, or None."""
-        return self._parts[self._number_of(key) % len(self._parts)].get(key)
+        return self._shards[self._hash_key(key) % len(self._shards)].get(key)
 
     def put(self, key: _K, value: _V) -> None:
         """Set a value."""
-        self._writable_shard(self._number_of(key) % len(self._parts))[key] = value
-        self._track_key(key)
+        self._writable_shard(self._hash_key(key) % len(self._shards))[key] = value
+        self._track_written_key(key)
 
     def drop(self, key: _K) -> None:
         """Remove a key; one that is not there is fine."""
-        number = self._number_of(key) % len(self._parts)
-        if key in self._parts[number]:
+        number = self._hash_key(key) % len(self._shards)
+        if key in self._shards[number]:
             del self._writable_shard(number)[key]
-            self._track_key(key)
+            self._track_written_key(key)
 
     def view(self) -> ShardedMapView[_K, _V]:
         """Return the map as it is now; later changes do not show in it."""
-        if self._view is None:
-            self._roll_written_keys()
-            self._view = ShardedMapView(
-                tuple(self._parts), self._number_of, self, self._number, self._written
+        if self._cached_view is None:
+            self._record_written_keys()
+            self._cached_view = ShardedMapView(
+                tuple(self._shards),
+                self._hash_key,
+                self,
+                self._view_sequence,
+                self._written_key_history,
             )
-            self._is_shared = [True] * len(self._parts)
-        return self._view
+            self._is_shard_shared = [True] * len(self._shards)
+        return self._cached_view
 
     def copy(self) -> ShardedMap[_K, _V]:
         """Return another map with the same entries; parts are copied once one of both writes."""
         parts = self.view().parts
         clone: ShardedMap[_K, _V] = ShardedMap(
-            parts=0, number_of=self._number_of, written_keys_max=self._written_keys_max
+            parts=0, number_of=self._hash_key, written_keys_max=self._written_keys_max
         )
-        clone._parts, clone._is_shared = list(parts), [True] * len(parts)
+        clone._shards, clone._is_shard_shared = list(parts), [True] * len(parts)
         return clone
 
-    def _roll_written_keys(self) -> None:
+    def _record_written_keys(self) -> None:
         """Number the next view and record the keys written before it, within the limit."""
-        self._number += 1
+        self._view_sequence += 1
         if not self._written_keys_max:
             return
         kept: list[frozenset[_K]] = []
         size = 0
-        for keys in (frozenset(self._pending_keys), *reversed(self._written)):
+        for keys in (
+            frozenset(self._keys_written_since_view),
+            *reversed(self._written_key_history),
+        ):
             size += len(keys) + 1
             if size > self._written_keys_max:
                 break
             kept.insert(0, keys)
-        self._written = tuple(kept)
-        self._pending_keys = set()
+        self._written_key_history = tuple(kept)
+        self._keys_written_since_view = set()
 
-    def _track_key(self, key: _K) -> None:
+    def _track_written_key(self, key: _K) -> None:
         """Note that a key was written, up to the number that is remembered."""
-        if len(self._pending_keys) <= self._written_keys_max:
-            self._pending_keys.add(key)
+        if len(self._keys_written_since_view) <= self._written_keys_max:
+            self._keys_written_since_view.add(key)
 
     def _writable_shard(self, number: int) -> dict[_K, _V]:
         """Return a shard for writing, copying it first if a view shares it."""
-        self._view = None
-        if self._is_shared[number]:
-            self._parts[number] = dict(self._parts[number])
-            self._is_shared[number] = False
-        return self._parts[number]
+        self._cached_view = None
+        if self._is_shard_shared[number]:
+            self._shards[number] = dict(self._shards[number])
+            self._is_shard_shared[number] = False
+        return self._shards[number]

@@ -26,8 +26,8 @@ __all__ = [
 ]
 
 MANIFEST_HEADER: Final = b"dray-manifest 1\n"
-_BLOCK_BYTES: Final = 65_536  # part of the manifest's format: digests depend on it
-_PATH_CHARACTERS_MAX: Final = 300  # in a message
+_DIGEST_BLOCK_BYTES: Final = 65_536  # part of the manifest's format: digests depend on it
+_DISPLAYED_PATH_CHARS_MAX: Final = 300  # in a message
 
 Chunk: TypeAlias = tuple[int, bytes]
 """Bytes of a file and their offset. Chunks come in order; what lies between them is a hole."""
@@ -82,12 +82,12 @@ class Entry:
 
     def encode(self) -> bytes:
         """Return the entry as a line of a manifest."""
-        return json.dumps([getattr(self, name) for name in _FIELDS]).encode() + b"\n"
+        return json.dumps([getattr(self, name) for name in _ENTRY_FIELD_NAMES]).encode() + b"\n"
 
     @classmethod
     def decode(cls, line: bytes) -> Entry:
         """Return the entry of a manifest's line; fields of later releases are skipped."""
-        fields = dict(zip(_FIELDS, json.loads(line), strict=False))
+        fields = dict(zip(_ENTRY_FIELD_NAMES, json.loads(line), strict=False))
         fields.update(
             kind=Kind(fields["kind"]),
             device=tuple(fields["device"]),
@@ -97,8 +97,8 @@ class Entry:
         return cls(**fields)
 
 
-_FIELDS: Final = tuple(field.name for field in dataclasses.fields(Entry))
-_COMPARED: Final = {
+_ENTRY_FIELD_NAMES: Final = tuple(field.name for field in dataclasses.fields(Entry))
+_COMPARED_FIELD_LABELS: Final = {
     "kind": "type",
     "link": "link target",
     "size_bytes": "size",
@@ -130,11 +130,11 @@ def digest_content(chunks: Iterable[Chunk]) -> str:
     for offset, data in chunks:
         done = 0
         while done < len(data):
-            next_number, start = divmod(offset + done, _BLOCK_BYTES)
+            next_number, start = divmod(offset + done, _DIGEST_BLOCK_BYTES)
             if next_number != number:
                 flush()
                 number = next_number
-            part = data[done : done + _BLOCK_BYTES - start]
+            part = data[done : done + _DIGEST_BLOCK_BYTES - start]
             block.extend(bytes(start - len(block)) + part)
             done += len(part)
     flush()
@@ -145,14 +145,16 @@ def display_path(path: str) -> str:
     """Return an entry's path for a message: printable, and not too long."""
     text = f"/{path}".encode(errors="surrogateescape").decode(errors="backslashreplace")
     text = "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
-    return text if len(text) <= _PATH_CHARACTERS_MAX else f"…{text[-_PATH_CHARACTERS_MAX:]}"
+    return (
+        text if len(text) <= _DISPLAYED_PATH_CHARS_MAX else f"…{text[-_DISPLAYED_PATH_CHARS_MAX:]}"
+    )
 
 
 def compare_entries(expected: Entry, actual: Entry) -> str:
     """Return how two entries of one path differ; empty: they do not."""
     names = [
         name
-        for field, name in _COMPARED.items()
+        for field, name in _COMPARED_FIELD_LABELS.items()
         if getattr(expected, field) != getattr(actual, field)
     ]
     return f"{display_path(expected.path)} differs in {', '.join(names)}" if names else ""

@@ -25,12 +25,12 @@ __all__ = ["ArchiveReader"]
 
 CHUNK_BYTES: Final = 1_048_576
 EXTENSION_BYTES_MAX: Final = 16_777_216  # the names and extended attributes of one file
-_KINDS: Final = {flag: kind for kind, flag in TYPE_FLAGS.items()} | {b"\0": Kind.FILE}
-_LONG_NAMES: Final = {b"L": "path", b"K": "linkpath"}  # GNU tar's headers, as PAX records
-_DEVICES: Final = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
-_END: Final = bytes(BLOCK_BYTES)
+_KINDS_BY_TYPE_FLAG: Final = {flag: kind for kind, flag in TYPE_FLAGS.items()} | {b"\0": Kind.FILE}
+_PAX_KEYS_BY_GNU_FLAG: Final = {b"L": "path", b"K": "linkpath"}  # GNU tar's headers, as PAX records
+_DEVICE_KINDS: Final = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
+_ZERO_BLOCK: Final = bytes(BLOCK_BYTES)
 
-_Records = dict[str, bytes]
+_PaxRecords = dict[str, bytes]
 
 
 class ArchiveReader:
@@ -65,21 +65,21 @@ class ArchiveReader:
             while (headers := self._read_headers()) is not None:
                 header, records = headers
                 self.is_exact |= records.get("comment") == EXACT_COMMENT.encode()
-                stored_bytes = _integer(records, "size", header[124:136])
+                stored_bytes = _parse_unsigned_field(records, "size", header[124:136])
                 entry = _parse_entry(header, records, stored_bytes)
                 chunks = self._read_content(self._read_extents(entry, records, stored_bytes))
                 yield entry, chunks
                 for _ in chunks:
                     continue
-                self._read(-self._offset % BLOCK_BYTES)
+                self._read_exactly(-self._offset % BLOCK_BYTES)
                 count += 1
         except ValueError as error:
-            raise self._damaged_error() from error
-        self._read_end()
+            raise self._corrupt_archive_error() from error
+        self._read_trailer()
         if not count:
             raise InvalidRequest("the archive has no entries")
 
-    def _read(self, size_bytes: int) -> bytes:
+    def _read_exactly(self, size_bytes: int) -> bytes:
         data = self._file.read(size_bytes)
         self._offset += len(data)
         if len(data) < size_bytes:
@@ -87,72 +87,72 @@ class ArchiveReader:
         self._sha256.update(data)
         return data
 
-    def _damaged_error(self) -> InvalidRequest:
+    def _corrupt_archive_error(self) -> InvalidRequest:
         if self._offset <= BLOCK_BYTES:
             return InvalidRequest("the file is damaged, compressed or not a tar archive")
         return InvalidRequest(f"the archive is damaged before byte {self._offset}")
 
-    def _read_headers(self) -> tuple[bytes, _Records] | None:
+    def _read_headers(self) -> tuple[bytes, _PaxRecords] | None:
         """Return the next entry's header and the records that extend it; None at the end."""
-        records: _Records = {}
+        records: _PaxRecords = {}
         extension_bytes = 0
-        while (header := self._read(BLOCK_BYTES)) != _END:
-            if _parse_number(header[148:156]) != sum(header[:148] + b" " * 8 + header[156:]):
-                raise self._damaged_error()
+        while (header := self._read_exactly(BLOCK_BYTES)) != _ZERO_BLOCK:
+            if _parse_header_number(header[148:156]) != sum(header[:148] + b" " * 8 + header[156:]):
+                raise self._corrupt_archive_error()
             flag = header[156:157]
-            if flag not in (b"x", b"g", *_LONG_NAMES):
+            if flag not in (b"x", b"g", *_PAX_KEYS_BY_GNU_FLAG):
                 return header, records
-            size_bytes = _integer({}, "size", header[124:136])
+            size_bytes = _parse_unsigned_field({}, "size", header[124:136])
             extension_bytes += size_bytes
             if extension_bytes > EXTENSION_BYTES_MAX:
-                raise self._damaged_error()
-            data = self._read(size_bytes + -size_bytes % BLOCK_BYTES)[:size_bytes]
+                raise self._corrupt_archive_error()
+            data = self._read_exactly(size_bytes + -size_bytes % BLOCK_BYTES)[:size_bytes]
             if flag == b"x":
-                records |= _parse_records(data)
-            elif flag in _LONG_NAMES:
-                records[_LONG_NAMES[flag]] = _string(data)
+                records |= _parse_pax_records(data)
+            elif flag in _PAX_KEYS_BY_GNU_FLAG:
+                records[_PAX_KEYS_BY_GNU_FLAG[flag]] = _strip_at_nul(data)
         if records:
-            raise self._damaged_error()
+            raise self._corrupt_archive_error()
         return None
 
     def _read_extents(
-        self, entry: Entry, records: _Records, stored_bytes: int
+        self, entry: Entry, records: _PaxRecords, stored_bytes: int
     ) -> list[tuple[int, int]]:
         """Return offset and length of the stored parts of a file; a sparse one lists them first."""
         if entry.kind is not Kind.FILE:
             if stored_bytes:
-                raise self._damaged_error()
+                raise self._corrupt_archive_error()
             return []
         if "GNU.sparse.realsize" not in records:
             return [(0, stored_bytes)]
         numbers: list[int] = []
         rest = b""
         while not numbers or len(numbers) <= 2 * numbers[0]:
-            *lines, rest = (rest + self._read(BLOCK_BYTES)).split(b"\n")
+            *lines, rest = (rest + self._read_exactly(BLOCK_BYTES)).split(b"\n")
             numbers += map(int, lines)
             stored_bytes -= BLOCK_BYTES
             if not numbers or numbers[0] > EXTENTS_MAX + 1 or len(rest) > BLOCK_BYTES:
-                raise self._damaged_error()
+                raise self._corrupt_archive_error()
         extents = list(zip(numbers[1::2], numbers[2::2], strict=True))
         end = 0
         for offset, length in extents:
             if not end <= offset <= offset + length <= entry.size_bytes:
-                raise self._damaged_error()
+                raise self._corrupt_archive_error()
             end = offset + length
         if sum(length for _, length in extents) != stored_bytes:
-            raise self._damaged_error()
+            raise self._corrupt_archive_error()
         return extents
 
     def _read_content(self, extents: list[tuple[int, int]]) -> Iterator[Chunk]:
         for offset, length in extents:
             for start in range(offset, offset + length, CHUNK_BYTES):
-                yield start, self._read(min(CHUNK_BYTES, offset + length - start))
+                yield start, self._read_exactly(min(CHUNK_BYTES, offset + length - start))
 
-    def _read_end(self) -> None:
+    def _read_trailer(self) -> None:
         """Read what follows the first empty block: more of them, and perhaps the checksum."""
-        if self._read(BLOCK_BYTES) != _END:
-            raise self._damaged_error()
-        while (block := self._file.read(BLOCK_BYTES)) == _END:
+        if self._read_exactly(BLOCK_BYTES) != _ZERO_BLOCK:
+            raise self._corrupt_archive_error()
+        while (block := self._file.read(BLOCK_BYTES)) == _ZERO_BLOCK:
             self._sha256.update(block)
         if not block and self.is_exact:
             raise InvalidRequest("the archive is truncated: its checksum is missing")
@@ -161,42 +161,42 @@ class ArchiveReader:
         self.has_checksum = bool(block)
 
 
-def _parse_entry(header: bytes, records: _Records, stored_bytes: int) -> Entry:
+def _parse_entry(header: bytes, records: _PaxRecords, stored_bytes: int) -> Entry:
     """Return the entry of a header.
 
     Raises:
         InvalidRequest: Its type is not supported, or its path leaves the volume.
         ValueError: A field is malformed.
     """
-    name = _string(header[:100])
-    if header[257:263] == b"ustar\0" and (prefix := _string(header[345:500])):
+    name = _strip_at_nul(header[:100])
+    if header[257:263] == b"ustar\0" and (prefix := _strip_at_nul(header[345:500])):
         name = prefix + b"/" + name
     path = _safe_relative_path(records.get("GNU.sparse.name") or records.get("path") or name)
-    kind = _KINDS.get(header[156:157])
+    kind = _KINDS_BY_TYPE_FLAG.get(header[156:157])
     if kind is None or "GNU.sparse.size" in records or not (path or kind is Kind.DIRECTORY):
         raise InvalidRequest(f"the tar entry of {display_path(path)} has an unsupported type")
-    link = records.get("linkpath") or _string(header[157:257])
+    link = records.get("linkpath") or _strip_at_nul(header[157:257])
     if kind is Kind.HARD_LINK:
         return Entry(path, kind, _safe_relative_path(link))
     if records.get("SCHILY.filetype") == b"socket":
         kind = Kind.SOCKET
     mtime_ns = (
-        _parse_time(records["mtime"])
+        _parse_pax_time_ns(records["mtime"])
         if "mtime" in records
-        else _parse_number(header[136:148]) * 10**9
+        else _parse_header_number(header[136:148]) * 10**9
     )
     size_bytes = int(records.get("GNU.sparse.realsize", stored_bytes))
     return Entry(
         path,
         kind,
-        link=_decode(link) if kind is Kind.SYMLINK else "",
-        mode=0 if kind is Kind.SYMLINK else _parse_number(header[100:108]) & 0o7777,
-        uid=_integer(records, "uid", header[108:116]),
-        gid=_integer(records, "gid", header[116:124]),
+        link=_decode_name(link) if kind is Kind.SYMLINK else "",
+        mode=0 if kind is Kind.SYMLINK else _parse_header_number(header[100:108]) & 0o7777,
+        uid=_parse_unsigned_field(records, "uid", header[108:116]),
+        gid=_parse_unsigned_field(records, "gid", header[116:124]),
         mtime_ns=mtime_ns,
         size_bytes=size_bytes if kind is Kind.FILE else 0,
-        device=(_parse_number(header[329:337]), _parse_number(header[337:345]))
-        if kind in _DEVICES
+        device=(_parse_header_number(header[329:337]), _parse_header_number(header[337:345]))
+        if kind in _DEVICE_KINDS
         else (0, 0),
         xattrs=tuple(
             sorted(
@@ -205,20 +205,20 @@ def _parse_entry(header: bytes, records: _Records, stored_bytes: int) -> Entry:
                 if key.startswith(XATTR_PREFIX)
             )
         ),
-        flags=tuple(filter(None, _decode(records.get("SCHILY.fflags", b"")).split(","))),
-        atime_ns=_parse_time(records["atime"]) if "atime" in records else mtime_ns,
+        flags=tuple(filter(None, _decode_name(records.get("SCHILY.fflags", b"")).split(","))),
+        atime_ns=_parse_pax_time_ns(records["atime"]) if "atime" in records else mtime_ns,
     )
 
 
 def _safe_relative_path(name: bytes) -> str:
-    path = "/".join(part for part in _decode(name).split("/") if part not in ("", "."))
+    path = "/".join(part for part in _decode_name(name).split("/") if part not in ("", "."))
     if ".." in path.split("/") or "\0" in path:
         raise InvalidRequest(f"the archive names {display_path(path)}, outside of the volume")
     return path
 
 
-def _parse_records(data: bytes) -> _Records:
-    records: _Records = {}
+def _parse_pax_records(data: bytes) -> _PaxRecords:
+    records: _PaxRecords = {}
     start = 0
     while start < len(data):
         space = data.index(b" ", start)
@@ -226,12 +226,12 @@ def _parse_records(data: bytes) -> _Records:
         if end <= space or data[end - 1 : end] != b"\n":
             raise ValueError("malformed PAX record")
         key, value = data[space + 1 : end - 1].split(b"=", 1)
-        records[_decode(key)] = value
+        records[_decode_name(key)] = value
         start = end
     return records
 
 
-def _parse_time(text: bytes) -> int:
+def _parse_pax_time_ns(text: bytes) -> int:
     """Return a PAX time in nanoseconds, without the rounding of a float."""
     match = re.fullmatch(rb"(-?)(\d+)(?:\.(\d*))?", text)
     if match is None:
@@ -239,23 +239,27 @@ def _parse_time(text: bytes) -> int:
     return int(match[1] + match[2] + (match[3] or b"")[:9].ljust(9, b"0"))
 
 
-def _integer(records: _Records, key: str, field: bytes) -> int:
-    value = int(records[key]) if key in records else _parse_number(field)
+def _parse_unsigned_field(records: _PaxRecords, key: str, field: bytes) -> int:
+    value = int(records[key]) if key in records else _parse_header_number(field)
     if value < 0:
         raise ValueError(f"negative {key}")
     return value
 
 
-def _parse_number(field: bytes) -> int:
+def _parse_header_number(field: bytes) -> int:
     """Return a header's number, which is octal or, with the top bit set, binary."""
     if field[0] == 0xFF:
         return int.from_bytes(field, signed=True)
-    return int.from_bytes(field[1:]) if field[0] == 0x80 else int(_string(field).strip() or b"0", 8)
+    return (
+        int.from_bytes(field[1:])
+        if field[0] == 0x80
+        else int(_strip_at_nul(field).strip() or b"0", 8)
+    )
 
 
-def _string(field: bytes) -> bytes:
+def _strip_at_nul(field: bytes) -> bytes:
     return field.partition(b"\0")[0]
 
 
-def _decode(data: bytes) -> str:
+def _decode_name(data: bytes) -> str:
     return data.decode(errors="surrogateescape")

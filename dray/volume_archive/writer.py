@@ -20,7 +20,7 @@ from dray.volume_archive.layout import (
 
 __all__ = ["ArchiveWriter"]
 
-_NAME_BYTES: Final = 100
+_HEADER_NAME_BYTES: Final = 100
 
 
 class ArchiveWriter:
@@ -41,24 +41,24 @@ class ArchiveWriter:
             extents: Offset and length of each part of a regular file that is not a hole.
             chunks: Exactly the bytes of those parts.
         """
-        name = _encode(f"./{entry.path}")
-        link = _encode(f"./{entry.link}" if entry.kind is Kind.HARD_LINK else entry.link)
-        records = _pax_records(entry)
+        name = _encode_name(f"./{entry.path}")
+        link = _encode_name(f"./{entry.link}" if entry.kind is Kind.HARD_LINK else entry.link)
+        records = _build_pax_records(entry)
         stored_bytes = sum(length for _, length in extents)
         sparse_map = b""
         if stored_bytes < entry.size_bytes:
-            sparse_map = _sparse_map(extents, entry.size_bytes)
+            sparse_map = _encode_sparse_map(extents, entry.size_bytes)
             records["GNU.sparse.major"], records["GNU.sparse.minor"] = b"1", b"0"
             records["GNU.sparse.name"] = name
             records["GNU.sparse.realsize"] = b"%d" % entry.size_bytes
             name = b"./GNUSparseFile.0/" + name.rpartition(b"/")[2]
-        elif len(name) > _NAME_BYTES:
+        elif len(name) > _HEADER_NAME_BYTES:
             records["path"] = name
-        if len(link) > _NAME_BYTES:
+        if len(link) > _HEADER_NAME_BYTES:
             records["linkpath"] = link
         extension = b"".join(_encode_pax_record(key, value) for key, value in records.items())
         self._write(_encode_header(Entry("", Kind.FILE), b"x", b"./PaxHeader", b"", len(extension)))
-        self._write(_pad(extension))
+        self._write(_pad_to_block(extension))
         size_bytes = len(sparse_map) + stored_bytes
         self._write(
             _encode_header(entry, TYPE_FLAGS[entry.kind], name, link, size_bytes) + sparse_map
@@ -80,7 +80,7 @@ class ArchiveWriter:
         self._file.write(data)
 
 
-def _pax_records(entry: Entry) -> dict[str, bytes]:
+def _build_pax_records(entry: Entry) -> dict[str, bytes]:
     """Return the PAX records for what a tar header cannot hold."""
     records = {"mtime": _format_pax_time(entry.mtime_ns), "atime": _format_pax_time(entry.atime_ns)}
     if not entry.path:
@@ -96,7 +96,7 @@ def _pax_records(entry: Entry) -> dict[str, bytes]:
 
 def _encode_pax_record(key: str, value: bytes) -> bytes:
     """Return a PAX record, whose length counts its own digits."""
-    body = b" " + _encode(key) + b"=" + value + b"\n"
+    body = b" " + _encode_name(key) + b"=" + value + b"\n"
     digits = len(str(len(body) + len(str(len(body)))))
     return b"%d" % (len(body) + digits) + body
 
@@ -105,10 +105,10 @@ def _format_pax_time(time_ns: int) -> bytes:
     return b"%s%d.%09d" % (b"-" if time_ns < 0 else b"", *divmod(abs(time_ns), 10**9))
 
 
-def _sparse_map(extents: Sequence[tuple[int, int]], size_bytes: int) -> bytes:
+def _encode_sparse_map(extents: Sequence[tuple[int, int]], size_bytes: int) -> bytes:
     # GNU tar takes the size from the last extent, so an empty one marks the end.
     lines = (b"%d\n%d\n" % extent for extent in (*extents, (size_bytes, 0)))
-    return _pad(b"%d\n" % (len(extents) + 1) + b"".join(lines))
+    return _pad_to_block(b"%d\n" % (len(extents) + 1) + b"".join(lines))
 
 
 def _encode_header(
@@ -116,34 +116,34 @@ def _encode_header(
 ) -> bytes:
     before = b"".join(
         (
-            name[:_NAME_BYTES].ljust(_NAME_BYTES, b"\0"),
-            *(_encode_number(value, 8) for value in (entry.mode, entry.uid, entry.gid)),
-            _encode_number(size_bytes, 12),
-            _encode_number(max(entry.mtime_ns // 10**9, 0), 12),
+            name[:_HEADER_NAME_BYTES].ljust(_HEADER_NAME_BYTES, b"\0"),
+            *(_encode_header_number(value, 8) for value in (entry.mode, entry.uid, entry.gid)),
+            _encode_header_number(size_bytes, 12),
+            _encode_header_number(max(entry.mtime_ns // 10**9, 0), 12),
         )
     )
     after = b"".join(
         (
             type_flag,
-            link[:_NAME_BYTES].ljust(_NAME_BYTES, b"\0"),
+            link[:_HEADER_NAME_BYTES].ljust(_HEADER_NAME_BYTES, b"\0"),
             b"ustar\x0000",
             bytes(64),  # no names of owner and group: they mean something else on each node
-            *(_encode_number(value, 8) for value in entry.device),
+            *(_encode_header_number(value, 8) for value in entry.device),
         )
     )
-    return _pad(before + b"%06o\0 " % sum(before + b" " * 8 + after) + after)
+    return _pad_to_block(before + b"%06o\0 " % sum(before + b" " * 8 + after) + after)
 
 
-def _encode_number(value: int, width: int) -> bytes:
+def _encode_header_number(value: int, width: int) -> bytes:
     """Return a header's number: octal if it fits, otherwise binary with the top bit set."""
     if value < 8 ** (width - 1):
         return b"%0*o\0" % (width - 1, value)
     return b"\x80" + value.to_bytes(width - 1)
 
 
-def _pad(data: bytes) -> bytes:
+def _pad_to_block(data: bytes) -> bytes:
     return data + bytes(-len(data) % BLOCK_BYTES)
 
 
-def _encode(text: str) -> bytes:
+def _encode_name(text: str) -> bytes:
     return text.encode(errors="surrogateescape")

@@ -16,7 +16,7 @@ def live_restore_obstacle(text: str) -> str:
     Args:
         text: The file's content; empty: there is no file.
     """
-    settings = _parse_settings(text)
+    settings = _parse_daemon_json(text)
     if settings is None:
         return "is not a JSON object"
     if settings.get(KEY, True) is not True:
@@ -26,7 +26,7 @@ def live_restore_obstacle(text: str) -> str:
 
 def with_live_restore(text: str, is_on: bool = True) -> str:
     """Return a daemon.json with `live-restore`; the same text if it says so already."""
-    settings = _parse_settings(text)
+    settings = _parse_daemon_json(text)
     assert settings is not None, text
     wanted = {**settings, KEY: is_on}
     return text if settings == wanted else json.dumps(wanted, indent=2) + "\n"
@@ -35,12 +35,12 @@ def with_live_restore(text: str, is_on: bool = True) -> str:
 def is_unedited_since(before: str, now: str) -> bool:
     """Return whether a daemon.json is still what `with_live_restore` made of an earlier one."""
     return any(
-        _parse_settings(with_live_restore(before, is_on)) == _parse_settings(now)
+        _parse_daemon_json(with_live_restore(before, is_on)) == _parse_daemon_json(now)
         for is_on in (True, False)
     )
 
 
-def _parse_settings(text: str) -> dict[str, Any] | None:
+def _parse_daemon_json(text: str) -> dict[str, Any] | None:
     if not text.strip():  # the engine treats an empty file as absent
         return {}
     try:

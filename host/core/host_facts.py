@@ -76,7 +76,7 @@ class HostFacts:
         services: The init system.
         programs: The required programs that are installed.
         etcd_version: "3.4"; empty if unknown.
-        lacking_modules: Requirements of dray's daemons that this Python lacks: "psutil>=7.0".
+        missing_requirements: Requirements of dray's daemons that this Python lacks: "psutil>=7.0".
         python: The path of this Python.
         engine: The Docker Engine; None if it was not queried.
         kernel: The kernel's features.
@@ -86,7 +86,7 @@ class HostFacts:
         addresses: The host's IPv4 addresses.
         routes: Its routes.
         free_bytes: The free space for dray's data directory.
-        is_clock_right: Whether the clock is synchronized.
+        is_clock_synchronized: Whether the clock is synchronized.
         has_time_service: Whether systemd knows an NTP service.
         closed: For each active firewall tool, the required ports that it does not open.
         cluster_files: Existing settings files, which show that the host is in a cluster.

@@ -14,18 +14,21 @@ from dray.machine.core.ranges import collisions
 
 __all__ = ["check_network", "free_range"]
 
-_OPTIONS: Final = ("--range", "--vip-range")  # of `dray init`, in the order of `SetupPlan.ranges`
+_RANGE_FLAGS: Final = (
+    "--range",
+    "--vip-range",
+)  # of `dray init`, in the order of `SetupPlan.ranges`
 _PRIVATE_RANGES: Final = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")
-_CANDIDATES_MAX: Final = 4_096
-_LISTED_MAX: Final = 3
+_CANDIDATE_RANGES_MAX: Final = 4_096
+_ITEMS_PER_MESSAGE_MAX: Final = 3
 
 
-def check_network(machine: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
+def check_network(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
     """Yield what is wrong with ports, the address, the ranges and the firewall."""
-    yield from _check_ports(machine, plan)
-    yield from _check_address(machine, plan)
-    yield from _check_ranges(machine, plan)
-    for tool, ports in machine.closed.items():
+    yield from _check_ports(facts, plan)
+    yield from _check_advertise_address(facts, plan)
+    yield from _check_cidr_overlaps(facts, plan)
+    for tool, ports in facts.closed.items():
         if ports:
             yield Finding(
                 f"{tool} is active, and the cluster's other machines must reach these ports",
@@ -34,18 +37,18 @@ def check_network(machine: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
             )
 
 
-def _check_ports(machine: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
-    may_be_own = plan.is_resumed or bool(machine.cluster_files)  # reported separately
+def _check_ports(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
+    is_dray_expected = plan.is_resumed or bool(facts.cluster_files)  # reported separately
     for port in plan.ports:
-        if port in machine.holders and not (may_be_own and port in machine.own_ports):
+        if port in facts.holders and not (is_dray_expected and port in facts.own_ports):
             unknown_owner = (
-                "the kernel, as for another tunnel" if machine.is_root else "another program"
+                "the kernel, as for another tunnel" if facts.is_root else "another program"
             )
-            holder = machine.holders[port] or unknown_owner
+            holder = facts.holders[port] or unknown_owner
             yield Finding(f"port {port} is in use by {holder}, and dray needs it")
 
 
-def _check_address(machine: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
+def _check_advertise_address(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
     if not plan.advertise:
         yield Finding(
             "this machine has no default route, so its address is unknown: give the one "
@@ -59,7 +62,7 @@ def _check_address(machine: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
         return
     usable = [
         candidate
-        for candidate in machine.addresses
+        for candidate in facts.addresses
         if not ipaddress.ip_address(candidate).is_loopback
     ]
     if address.version != 4:
@@ -72,32 +75,32 @@ def _check_address(machine: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
     elif usable and str(address) not in usable:
         yield Finding(
             f"{address} is not an address of this machine: choose one of its own with "
-            f"--advertise ({', '.join(usable[:_LISTED_MAX])})"
+            f"--advertise ({', '.join(usable[:_ITEMS_PER_MESSAGE_MAX])})"
         )
 
 
-def _check_ranges(machine: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
+def _check_cidr_overlaps(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
     """Yield one finding for all cluster ranges that overlap the host's networks."""
     for text in plan.ranges:
-        if not _is_range(text):
+        if not _is_ipv4_cidr(text):
             yield Finding(f"{text!r} is not an IPv4 range such as 10.192.0.0/11")
             return
-    reasons = {text: _describe_overlap(text, machine, plan) for text in plan.ranges}
-    taken = [text for text, reason in reasons.items() if reason]
-    if not taken:
+    reasons = {text: _describe_overlap(text, facts, plan) for text in plan.ranges}
+    conflicting = [text for text, reason in reasons.items() if reason]
+    if not conflicting:
         return
     text = "; ".join(
         f"this machine uses a part of the cluster's range {cidr} for {reasons[cidr]}"
-        for cidr in taken
+        for cidr in conflicting
     )
     if not plan.is_new_cluster:
         yield Finding(f"{text}: change that, or create the cluster with another range")
         return
-    kept = [text for text in plan.ranges if text not in taken]
+    kept = [text for text in plan.ranges if text not in conflicting]
     options = []
-    for option, wanted in zip(_OPTIONS, plan.ranges, strict=False):
-        if wanted in taken:
-            free = free_range(wanted, kept, machine, plan)
+    for option, wanted in zip(_RANGE_FLAGS, plan.ranges, strict=False):
+        if wanted in conflicting:
+            free = free_range(wanted, kept, facts, plan)
             if not free:
                 yield Finding(f"{text}, and no range of private addresses is free")
                 return
@@ -106,7 +109,7 @@ def _check_ranges(machine: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
     yield Finding(text, f"dray init {' '.join(options)}")
 
 
-def _is_range(text: str) -> bool:
+def _is_ipv4_cidr(text: str) -> bool:
     try:
         ipaddress.IPv4Network(text)
     except ValueError:
@@ -114,26 +117,30 @@ def _is_range(text: str) -> bool:
     return True
 
 
-def _describe_overlap(text: str, machine: HostFacts, plan: SetupPlan) -> str:
+def _describe_overlap(text: str, facts: HostFacts, plan: SetupPlan) -> str:
     """Describe the host's routes or address that overlap a range; empty if none do."""
     overlaps = [
         f"{route.destination} ({route.device})"
-        for route, _ in collisions([text], machine.routes, own_devices=plan.own_interfaces)
+        for route, _ in collisions([text], facts.routes, own_devices=plan.own_interfaces)
     ]
     if not overlaps and _contains_address(text, plan.advertise):
         return f"its address {plan.advertise}"
-    more = f" and {len(overlaps) - _LISTED_MAX} more" if len(overlaps) > _LISTED_MAX else ""
-    return f"{', '.join(overlaps[:_LISTED_MAX])}{more}"
+    more = (
+        f" and {len(overlaps) - _ITEMS_PER_MESSAGE_MAX} more"
+        if len(overlaps) > _ITEMS_PER_MESSAGE_MAX
+        else ""
+    )
+    return f"{', '.join(overlaps[:_ITEMS_PER_MESSAGE_MAX])}{more}"
 
 
 def _contains_address(text: str, address: str) -> bool:
     try:
         return ipaddress.ip_address(address) in ipaddress.IPv4Network(text)
-    except ValueError:  # reported by `_check_address`
+    except ValueError:  # reported by `_check_advertise_address`
         return False
 
 
-def free_range(wanted: str, others: Sequence[str], machine: HostFacts, plan: SetupPlan) -> str:
+def free_range(wanted: str, others: Sequence[str], facts: HostFacts, plan: SetupPlan) -> str:
     """Return a private range of the same size that is unused on this host; empty if none is.
 
     The search starts at the top, because offices and clouds use the low ranges.
@@ -141,7 +148,7 @@ def free_range(wanted: str, others: Sequence[str], machine: HostFacts, plan: Set
     Args:
         wanted: The range that conflicts.
         others: Ranges that the result must not overlap.
-        machine: The host's facts.
+        facts: The host's facts.
         plan: The intended setup.
     """
     bits = ipaddress.IPv4Network(wanted).prefixlen
@@ -150,11 +157,11 @@ def free_range(wanted: str, others: Sequence[str], machine: HostFacts, plan: Set
             continue
         size = 2 ** (32 - bits)
         starts = range(int(private[-1]) + 1 - size, int(private[0]) - 1, -size)
-        for start in itertools.islice(starts, _CANDIDATES_MAX):
+        for start in itertools.islice(starts, _CANDIDATE_RANGES_MAX):
             candidate = ipaddress.IPv4Network((start, bits))
             is_disjoint = not any(
                 candidate.overlaps(ipaddress.IPv4Network(other)) for other in others
             )
-            if is_disjoint and not _describe_overlap(str(candidate), machine, plan):
+            if is_disjoint and not _describe_overlap(str(candidate), facts, plan):
                 return str(candidate)
     return ""

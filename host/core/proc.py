@@ -22,16 +22,16 @@ __all__ = [
     "routes",
 ]
 
-_TCP_LISTEN: Final = "0A"
-_VIRTUAL_DEVICE: Final = re.compile(r"$|lo$|docker|br-|veth|dray|virbr|cni|flannel|podman")
-_GATEWAY: Final = 0x2  # RTF_GATEWAY
+_TCP_STATE_LISTEN: Final = "0A"
+_VIRTUAL_DEVICE_PATTERN: Final = re.compile(r"$|lo$|docker|br-|veth|dray|virbr|cni|flannel|podman")
+_ROUTE_FLAG_GATEWAY: Final = 0x2  # RTF_GATEWAY
 # Number, local and remote address, state, five fields, inode.
-_SOCKET: Final = re.compile(
+_SOCKET_LINE_PATTERN: Final = re.compile(
     r"^ *\d+: [0-9A-F]+:([0-9A-F]{4}) [0-9A-F]+:[0-9A-F]{4} ([0-9A-F]{2}) (?:\S+ +){5}(\d+) ",
     re.MULTILINE,
 )
 # Interface, destination, gateway, flags, two counters, metric, mask.
-_ROUTE: Final = re.compile(
+_ROUTE_LINE_PATTERN: Final = re.compile(
     r"^(\S+)\t([0-9A-F]{8})\t[0-9A-F]{8}\t([0-9A-F]{4})\t\d+\t\d+\t(\d+)\t([0-9A-F]{8})\t",
     re.MULTILINE,
 )
@@ -59,38 +59,40 @@ def bound_ports(text: str, protocol: str) -> tuple[BoundPort, ...]:
     """
     return tuple(
         BoundPort(f"{int(number, 16)}/{protocol}", int(inode))
-        for number, state, inode in _SOCKET.findall(text)
-        if protocol == "udp" or state == _TCP_LISTEN
+        for number, state, inode in _SOCKET_LINE_PATTERN.findall(text)
+        if protocol == "udp" or state == _TCP_STATE_LISTEN
     )
 
 
 def routes(text: str) -> tuple[HostRoute, ...]:
     """Return the routes of /proc/net/route, those of the lowest metric first."""
     by_metric = []
-    for device, destination, flags, metric, mask in _ROUTE.findall(text):
-        cidr = f"{ipaddress.ip_network(f'{_parse_ipv4(destination)}/{_parse_ipv4(mask)}')}"
+    for device, destination, flags, metric, mask in _ROUTE_LINE_PATTERN.findall(text):
+        cidr = f"{ipaddress.ip_network(f'{_parse_hex_ipv4(destination)}/{_parse_hex_ipv4(mask)}')}"
         route = HostRoute(
             "default" if cidr == "0.0.0.0/0" else cidr,
             "" if device == "*" else device,
-            is_on_link=not int(flags, 16) & _GATEWAY,
+            is_on_link=not int(flags, 16) & _ROUTE_FLAG_GATEWAY,
         )
         by_metric.append((int(metric), route))
     return tuple(route for _, route in sorted(by_metric, key=lambda pair: pair[0]))
 
 
-def default_interface(found: Sequence[HostRoute]) -> str:
+def default_interface(host_routes: Sequence[HostRoute]) -> str:
     """Return the interface that leads to other hosts; empty if that is ambiguous.
 
     It is that of the default route, or the only one that belongs to no container or VM.
     """
-    for route in found:
+    for route in host_routes:
         if route.destination == "default" and route.device:
             return route.device
-    devices = {route.device for route in found if not _VIRTUAL_DEVICE.match(route.device)}
+    devices = {
+        route.device for route in host_routes if not _VIRTUAL_DEVICE_PATTERN.match(route.device)
+    }
     return devices.pop() if len(devices) == 1 else ""
 
 
-def _parse_ipv4(text: str) -> str:
+def _parse_hex_ipv4(text: str) -> str:
     """Return an IPv4 address that the kernel wrote as a number of this host's byte order."""
     return str(ipaddress.IPv4Address(int.from_bytes(bytes.fromhex(text), "little")))
 

@@ -12,8 +12,8 @@ __all__ = ["STABLE_AFTER_S", "STATE_PROPERTIES", "is_stable", "is_unit_running",
 STABLE_AFTER_S: Final = 10.0  # a restarted process counts as running after this long
 STATE_PROPERTIES: Final = ("ActiveState", "NRestarts", "ActiveEnterTimestampMonotonic")
 # The packaged scheduler unit explains why this line is removed.
-_DYNAMIC_USER: Final = "DynamicUser=yes"
-_NEEDS_NO_QUOTES: Final = re.compile(r"[\w@%+=:,./-]+")
+_DYNAMIC_USER_LINE: Final = "DynamicUser=yes"
+_SAFE_ARGUMENT_PATTERN: Final = re.compile(r"[\w@%+=:,./-]+")
 
 
 def unit_text(packaged: str, command: Sequence[str]) -> str:
@@ -23,19 +23,19 @@ def unit_text(packaged: str, command: Sequence[str]) -> str:
         packaged: The text that the package brings.
         command: What the unit starts; its program with the whole path.
     """
-    start = f"ExecStart={' '.join(map(_quote, command))}"
+    start = f"ExecStart={' '.join(map(_quote_systemd_argument, command))}"
     # After `apt remove` there is nothing to start, and no reason to try again every second.
     condition = f"[Unit]\nConditionFileIsExecutable={command[0].replace('%', '%%')}"
     packaged = packaged.replace("[Unit]", condition, 1)
-    lines = [line for line in packaged.splitlines() if line != _DYNAMIC_USER]
+    lines = [line for line in packaged.splitlines() if line != _DYNAMIC_USER_LINE]
     assert sum(line.startswith("ExecStart=") for line in lines) == 1, packaged
     return "\n".join(start if line.startswith("ExecStart=") else line for line in lines) + "\n"
 
 
-def _quote(word: str) -> str:
+def _quote_systemd_argument(word: str) -> str:
     """Return a word of a command as systemd reads it."""
     word = word.replace("%", "%%")
-    return word if _NEEDS_NO_QUOTES.fullmatch(word) else json.dumps(word, ensure_ascii=False)
+    return word if _SAFE_ARGUMENT_PATTERN.fullmatch(word) else json.dumps(word, ensure_ascii=False)
 
 
 def is_stable(restarts: int, up_s: float) -> bool:

@@ -54,7 +54,7 @@ async def readdress_etcd(
     managers: Sequence[str],
     *,
     is_alone: bool,
-    confirms: Callable[[str], bool],
+    confirm: Callable[[str], bool],
 ) -> None:
     """Change the local etcd member's address; it catches up from the other members.
 
@@ -63,13 +63,13 @@ async def readdress_etcd(
         address: Its new IP address.
         managers: The IP addresses of other managers whose scheduler responds.
         is_alone: Continue without the others if none of them runs.
-        confirms: Asks the user whether to continue without the named members.
+        confirm: Asks the user whether to continue without the named members.
 
     Raises:
         FailedPrecondition: It may not continue alone, or the others still run.
         DrayError: etcd failed.
     """
-    await _AddressChange(steps, address).run(managers, is_alone=is_alone, confirms=confirms)
+    await _AddressChange(steps, address).run(managers, is_alone=is_alone, confirm=confirm)
 
 
 class _AddressChange:
@@ -78,11 +78,11 @@ class _AddressChange:
     def __init__(self, steps: SetupSteps, address: str) -> None:
         self._steps = steps
         self._layout = steps.layout
-        self._address = address
+        self._new_address = address
         self._name, _ = read_member_identity(steps.layout)
 
     async def run(
-        self, managers: Sequence[str], *, is_alone: bool, confirms: Callable[[str], bool]
+        self, managers: Sequence[str], *, is_alone: bool, confirm: Callable[[str], bool]
     ) -> None:
         """Rejoin the other managers if they have quorum; otherwise restart locally or alone."""
         if managers and await self._has_quorum(managers):
@@ -93,17 +93,17 @@ class _AddressChange:
                     hint="to follow it: `dray readdress`, without --alone",
                 )
             await asyncio.to_thread(self._reissue_certificate)
-            await self._rejoin(managers)
+            await self._rejoin_cluster(managers)
             return
         await asyncio.to_thread(restore_set_aside_data, self._layout, "readdress")
         if marker := await asyncio.to_thread(read_superseded, self._layout.store_data):
             raise FailedPrecondition(marker.problem, hint=marker.hint)
         await asyncio.to_thread(self._reissue_certificate)
-        await self._steps.start_store(store_settings(self._layout, self._name, self._address))
-        if not await self._wait_for_quorum() and (others := await self._other_members()):
-            running = await _running_members(others)
+        await self._steps.start_store(store_settings(self._layout, self._name, self._new_address))
+        if not await self._wait_for_quorum() and (others := await self._list_other_members()):
+            running = await _list_running_members(others)
             _check_alone(others, running, managers, is_alone=is_alone)
-            if not await asyncio.to_thread(confirms, ", ".join(others)):
+            if not await asyncio.to_thread(confirm, ", ".join(others)):
                 raise FailedPrecondition(
                     "this machine waits for another manager",
                     hint=(
@@ -111,32 +111,32 @@ class _AddressChange:
                         "readdress ADDRESS"
                     ),
                 )
-            await self._continue_alone()
+            await self._restart_as_single_member()
         await self._steps.until("etcd", lambda: self._has_quorum([LOOPBACK]))
         local_url, tls = (
             client_url(LOOPBACK),
             await asyncio.to_thread(self._layout.store_identity.read),
         )
-        await asyncio.to_thread(move_member, local_url, tls, self._name, self._address)
+        await asyncio.to_thread(move_member, local_url, tls, self._name, self._new_address)
 
-    async def _continue_alone(self) -> None:
+    async def _restart_as_single_member(self) -> None:
         """Restart etcd with its data as a single-member cluster."""
         services = self._steps.services
         self._steps.say("etcd continues without the other managers")
         await services.stop("scheduler")  # it may have seen writes that this member lacks
         await services.stop("etcd")
-        await asyncio.to_thread(make_single_member, self._layout, self._name, self._address)
+        await asyncio.to_thread(make_single_member, self._layout, self._name, self._new_address)
         await services.start("etcd")
 
     def _reissue_certificate(self) -> None:
-        lineage = read_store_authority(self._layout)
+        ca_bundle = read_store_authority(self._layout)
         now_unix_s = self._steps.clock.unix_s()
-        issue_store_certificate(self._layout, lineage, self._address, now_unix_s)
+        issue_store_certificate(self._layout, ca_bundle, self._new_address, now_unix_s)
 
-    async def _rejoin(self, managers: Sequence[str]) -> None:
+    async def _rejoin_cluster(self, managers: Sequence[str]) -> None:
         """Update this member's address, or join as a new member if the others do not know it."""
         urls = ",".join(map(client_url, managers))
-        layout, name, address = self._layout, self._name, self._address
+        layout, name, address = self._layout, self._name, self._new_address
         tls = await asyncio.to_thread(layout.store_identity.read)
         try:
             await asyncio.to_thread(move_member, urls, tls, name, address)
@@ -151,28 +151,30 @@ class _AddressChange:
         await self._steps.start_store(store_settings(layout, name, address, members))
         await asyncio.to_thread(promote_member, urls, tls, address)
 
-    async def _other_members(self) -> Mapping[str, Sequence[str]]:
+    async def _list_other_members(self) -> Mapping[str, Sequence[str]]:
         """Return the other members' peer URLs by name; empty if this is the only member.
 
         etcd responds before it has replayed its log, and then knows few members or none.
         """
-        known: dict[str, Sequence[str]] = {}
+        peer_urls_by_name: dict[str, Sequence[str]] = {}
 
-        async def answers() -> bool:
-            known.update(await asyncio.to_thread(_stored_members, self._layout, self._address))
-            return len(known) > 1 or await self._has_quorum([LOOPBACK])
+        async def is_responding() -> bool:
+            peer_urls_by_name.update(
+                await asyncio.to_thread(_stored_members, self._layout, self._new_address)
+            )
+            return len(peer_urls_by_name) > 1 or await self._has_quorum([LOOPBACK])
 
-        await self._steps.until("etcd", answers, is_told=False)
-        return {name: urls for name, urls in known.items() if name != self._name}
+        await self._steps.until("etcd", is_responding, report_ready=False)
+        return {name: urls for name, urls in peer_urls_by_name.items() if name != self._name}
 
     async def _wait_for_quorum(self) -> bool:
         """Wait until the local etcd has quorum; return False on timeout."""
 
-        async def answers() -> bool:
-            await asyncio.to_thread(_stored_members, self._layout, self._address)
+        async def is_responding() -> bool:
+            await asyncio.to_thread(_stored_members, self._layout, self._new_address)
             return True
 
-        await self._steps.until("etcd", answers, is_told=False)
+        await self._steps.until("etcd", is_responding, report_ready=False)
         started_s = self._steps.clock.monotonic_s()
         while self._steps.clock.monotonic_s() - started_s < QUORUM_TIMEOUT_S:
             if await self._has_quorum([LOOPBACK]):
@@ -182,13 +184,13 @@ class _AddressChange:
 
     async def _has_quorum(self, addresses: Sequence[str]) -> bool:
         try:
-            await self._ask(addresses, lambda members: members.list())
+            await self._call_members_api(addresses, lambda members: members.list())
         except (Unavailable, DeadlineExceeded):
             return False
         return True
 
-    async def _ask(
-        self, addresses: Sequence[str], ask: Callable[[EtcdMembers], Awaitable[_T]]
+    async def _call_members_api(
+        self, addresses: Sequence[str], call: Callable[[EtcdMembers], Awaitable[_T]]
     ) -> _T:
         from dray.scheduler.store.etcd.calls import EtcdTimeouts
         from dray.scheduler.store.etcd.members import EtcdMembers
@@ -198,7 +200,7 @@ class _AddressChange:
         hosts = [HostPort(address, STORE_PORT) for address in addresses]
         members = EtcdMembers(hosts, tls, limits=limits)
         try:
-            return await ask(members)
+            return await call(members)
         finally:
             await members.close()
 
@@ -253,14 +255,16 @@ def _check_alone(
         )
 
 
-async def _running_members(servers: Mapping[str, Sequence[str]]) -> list[str]:
+async def _list_running_members(peer_urls_by_name: Mapping[str, Sequence[str]]) -> list[str]:
     """Return the names of the members that accept connections at their old addresses."""
-    seen = await asyncio.gather(*map(_is_listening, servers.values()))
-    return [name for name, answers in zip(servers, seen, strict=True) if answers]
+    results = await asyncio.gather(*map(_is_listening, peer_urls_by_name.values()))
+    return [
+        name for name, is_listening in zip(peer_urls_by_name, results, strict=True) if is_listening
+    ]
 
 
 async def _is_listening(urls: Sequence[str]) -> bool:
-    """Return whether anybody listens at one of a server's addresses."""
+    """Return whether any of a member's URLs accepts connections."""
     for url in urls:
         address = parse_service_url(url).address
         try:

@@ -37,7 +37,7 @@ __all__ = [
 LENGTH_BYTES: Final = 4
 PASSPHRASE_LENGTH_MIN: Final = 8
 ABANDONED_AFTER_S: Final = 3600.0  # a backup in progress is written to continuously
-_BACKUP_NAME: Final = re.compile(r"dray-\d{8}T\d{6}Z\.backup")
+_BACKUP_NAME_PATTERN: Final = re.compile(r"dray-\d{8}T\d{6}Z\.backup")
 
 
 def key_files(layout: Layout) -> dict[str, Path]:
@@ -66,40 +66,40 @@ def backup(
     """
     if isinstance(secret, str) and len(secret) < PASSPHRASE_LENGTH_MIN:
         raise InvalidRequest(f"a passphrase needs at least {PASSPHRASE_LENGTH_MIN} characters")
-    manifest = _manifest(layout, now_unix_s)
+    manifest = _build_manifest(layout, now_unix_s)
     _check_free_space(file.absolute().parent, layout)
     tls = layout.store_identity.read()
     addresses = [url.address for url in parse_service_urls(urls or client_url(LOOPBACK))]
-    with _atomic_file(file) as out:
-        sealed = EncryptingWriter(out, secret)
+    with _open_atomic_file(file) as out:
+        writer = EncryptingWriter(out, secret)
 
         def write(part: bytes) -> None:
             """Write and sync a chunk; one large sync at the end would stall etcd's own writes."""
-            sealed.write(part)
+            writer.write(part)
             os.fdatasync(out.fileno())
 
-        sealed.write(len(manifest).to_bytes(LENGTH_BYTES, "big") + manifest)
+        writer.write(len(manifest).to_bytes(LENGTH_BYTES, "big") + manifest)
         asyncio.run(etcd.save_snapshot(addresses, tls, write))
-        sealed.finish()
+        writer.finish()
 
 
 def _check_free_space(target: Path, layout: Layout) -> None:
     """Refuse a backup that would use the disk space that etcd needs."""
     try:
         database = (layout.store_data / "member/snap/db").stat()
-        is_same = target.stat().st_dev == database.st_dev
+        is_etcd_disk = target.stat().st_dev == database.st_dev
     except OSError:  # the write will report the error
         return
     disk = os.statvfs(target)
     left_bytes = disk.f_bavail * disk.f_frsize - database.st_size
-    if is_same and left_bytes < free_bytes_min(disk.f_blocks * disk.f_frsize):
+    if is_etcd_disk and left_bytes < free_bytes_min(disk.f_blocks * disk.f_frsize):
         raise FailedPrecondition(
             f"the disk of {target} has no space for a backup of {database.st_size // 1024**2} MiB",
             hint="free some space, or save to another disk",
         )
 
 
-def _manifest(layout: Layout, now_unix_s: float) -> bytes:
+def _build_manifest(layout: Layout, now_unix_s: float) -> bytes:
     try:
         keys = {name: path.read_bytes() for name, path in key_files(layout).items()}
     except OSError as error:
@@ -113,7 +113,7 @@ def _manifest(layout: Layout, now_unix_s: float) -> bytes:
 
 
 @contextlib.contextmanager
-def _atomic_file(path: Path) -> Iterator[BinaryIO]:
+def _open_atomic_file(path: Path) -> Iterator[BinaryIO]:
     """Yield a temporary file that replaces `path` once it is complete and synced."""
     descriptor, partial = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.absolute().parent)
     try:
@@ -136,7 +136,7 @@ def remove_partial_backups(directory: Path, now_unix_s: float) -> None:
     """Remove the temporary files that killed backups left in a directory."""
     for path in directory.iterdir():
         name, _, _ = path.name.removeprefix(".").rpartition(".")
-        if path.name.startswith(".") and _BACKUP_NAME.fullmatch(name):
+        if path.name.startswith(".") and _BACKUP_NAME_PATTERN.fullmatch(name):
             with contextlib.suppress(FileNotFoundError):
                 if now_unix_s - path.stat().st_mtime > ABANDONED_AFTER_S:
                     path.unlink()
@@ -157,7 +157,9 @@ def prune_backups(directory: Path, keep: int = 7, latest: Path | None = None) ->
             either their clock or the current one is wrong, and neither may displace the other.
     """
     assert keep >= 1, keep
-    backups = sorted(path for path in directory.iterdir() if _BACKUP_NAME.fullmatch(path.name))
+    backups = sorted(
+        path for path in directory.iterdir() if _BACKUP_NAME_PATTERN.fullmatch(path.name)
+    )
     later = [path for path in backups if latest is not None and path.name > latest.name]
     removed = (*backups[: len(backups) - len(later)][:-keep], *later[:-keep])
     for path in removed:

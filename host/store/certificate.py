@@ -35,7 +35,7 @@ OWN_ADDRESSES_MAX: Final = 64
 IP_COMMAND_TIMEOUT_S: Final = 10.0
 
 
-def write_store_authority(layout: Layout, lineage: CaBundle) -> None:
+def write_store_authority(layout: Layout, ca_bundle: CaBundle) -> None:
     """Write etcd's CA certificate and key, and the older CAs that are still trusted.
 
     Raises:
@@ -43,8 +43,8 @@ def write_store_authority(layout: Layout, lineage: CaBundle) -> None:
     """
     layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
     # The key last: after a power cut, a retry finds both files or creates both again.
-    write_file(layout.store_identity.ca, lineage.pem)
-    write_file(layout.store_authority_key, key_pem(lineage.authority.key))
+    write_file(layout.store_identity.ca, ca_bundle.pem)
+    write_file(layout.store_authority_key, key_pem(ca_bundle.authority.key))
 
 
 def read_store_authority(layout: Layout) -> CaBundle:
@@ -68,7 +68,7 @@ def read_store_authority(layout: Layout) -> CaBundle:
 
 
 def issue_store_certificate(
-    layout: Layout, lineage: CaBundle, address: str, now_unix_s: float, endorsements: bytes = b""
+    layout: Layout, ca_bundle: CaBundle, address: str, now_unix_s: float, endorsements: bytes = b""
 ) -> None:
     """Write the local etcd's certificate, key and CA files.
 
@@ -78,7 +78,7 @@ def issue_store_certificate(
 
     Args:
         layout: The host's paths.
-        lineage: The CA that signs it.
+        ca_bundle: The CA that signs it.
         address: The host's advertised IP address.
         now_unix_s: The wall clock.
         endorsements: Cross-signed CA certificates from another manager, PEM.
@@ -87,7 +87,7 @@ def issue_store_certificate(
         DrayError: The disk is full or broken.
     """
     files = layout.store_identity
-    key = _read_key(layout)
+    key = _read_private_key(layout)
     if key is None:
         key = new_key()
         layout.manager.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -96,16 +96,16 @@ def issue_store_certificate(
     # Valid from no later than the previous one: etcd must work after a wrong clock is corrected.
     old = _read_certificate(layout)
     made_unix_s = min(now_unix_s, validity_of(old).made_unix_s) if old else now_unix_s
-    certificate = lineage.authority.certify(
+    certificate = ca_bundle.authority.certify(
         key.public_key(),
         Identity(IdentityKind.SCHEDULER, address),
         made_unix_s,
         valid_s=now_unix_s + CERTIFICATE_VALIDITY_S - made_unix_s,
         hosts=tuple(hosts),
     )
-    write_file(files.ca, lineage.pem)
-    known = certificate + lineage.endorsements + endorsements + old
-    write_file(files.cert, certificate + cross_signed_chain(lineage.authority, known))
+    write_file(files.ca, ca_bundle.pem)
+    candidates = certificate + ca_bundle.endorsements + endorsements + old
+    write_file(files.cert, certificate + cross_signed_chain(ca_bundle.authority, candidates))
 
 
 def renew_store_certificate(layout: Layout, now_unix_s: float) -> bool:
@@ -117,7 +117,7 @@ def renew_store_certificate(layout: Layout, now_unix_s: float) -> bool:
         FailedPrecondition: This host has no etcd certificate or CA.
         DrayError: The disk is full or broken.
     """
-    lineage = read_store_authority(layout)
+    ca_bundle = read_store_authority(layout)
     try:
         old = layout.store_identity.cert.read_bytes()
         parsed = x509.load_pem_x509_certificate(old)
@@ -127,16 +127,18 @@ def renew_store_certificate(layout: Layout, now_unix_s: float) -> bool:
         raise FailedPrecondition(
             f"{layout.store_identity.cert} is not a certificate of this machine's etcd"
         ) from error
-    is_authority_due = _is_due(lineage.authority.pem, CA_VALIDITY_S, now_unix_s)
+    is_authority_due = _is_renewal_due(ca_bundle.authority.pem, CA_VALIDITY_S, now_unix_s)
     if is_authority_due:
-        lineage = dataclasses.replace(lineage, authority=lineage.authority.extended(now_unix_s))
-    if not is_authority_due and not _is_due(old, CERTIFICATE_VALIDITY_S, now_unix_s):
+        ca_bundle = dataclasses.replace(
+            ca_bundle, authority=ca_bundle.authority.extended(now_unix_s)
+        )
+    if not is_authority_due and not _is_renewal_due(old, CERTIFICATE_VALIDITY_S, now_unix_s):
         return False
-    issue_store_certificate(layout, lineage, address, now_unix_s)
+    issue_store_certificate(layout, ca_bundle, address, now_unix_s)
     return True
 
 
-def _is_due(certificate: bytes, validity_s: float, now_unix_s: float) -> bool:
+def _is_renewal_due(certificate: bytes, validity_s: float, now_unix_s: float) -> bool:
     return validity_of(certificate).ends_unix_s - now_unix_s < validity_s * RENEWAL_FRACTION
 
 
@@ -150,7 +152,7 @@ def _read_certificate(layout: Layout) -> bytes:
     return chain
 
 
-def _read_key(layout: Layout) -> PrivateKey | None:
+def _read_private_key(layout: Layout) -> PrivateKey | None:
     """Return the key that the host's etcd has; None: it has none that can be read."""
     try:
         key = serialization.load_pem_private_key(layout.store_identity.key.read_bytes(), None)

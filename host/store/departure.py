@@ -27,7 +27,7 @@ _LAST_MANAGER_MESSAGE: Final = (
 
 
 class LocalEtcdMember:
-    """The local etcd member; implements `Store` of `dray.host.leaving`."""
+    """The local etcd member; implements `StoreMembership`."""
 
     def __init__(self, name: str, address: str, tls: Tls, managers: Iterable[str]) -> None:
         """Identify the member.
@@ -41,15 +41,15 @@ class LocalEtcdMember:
         self._name = name
         self._address = address
         self._tls = tls
-        self._others = sorted({*managers} - {address})
+        self._other_manager_addresses = sorted({*managers} - {address})
 
     async def obstacle(self) -> str:
-        """Return why the cluster would not survive without this server; empty: it would.
+        """Return why the cluster would lose quorum without this member; empty if it would not.
 
-        More than half of the others have to run.
+        More than half of the other members must be running.
         """
         try:
-            members = await self._members((*self._others, self._address))
+            members = await self._members((*self._other_manager_addresses, self._address))
         except DrayError as error:
             return f"cannot tell whether the cluster can run without this machine: {error.message}"
         if all(member.name != self._name for member in members):
@@ -61,11 +61,15 @@ class LocalEtcdMember:
         ]
         if not others:
             return _LAST_MANAGER_MESSAGE
-        seen = await asyncio.gather(*(self._is_responding(address) for address in others))
-        if sum(seen) > len(others) // 2:
+        responding = await asyncio.gather(*(self._is_responding(address) for address in others))
+        if sum(responding) > len(others) // 2:
             return ""
-        away = [address for address, runs in zip(others, seen, strict=True) if not runs]
-        return f"the cluster needs this machine while others are offline: {', '.join(away)}"
+        offline = [
+            address
+            for address, is_responding in zip(others, responding, strict=True)
+            if not is_responding
+        ]
+        return f"the cluster needs this machine while others are offline: {', '.join(offline)}"
 
     async def leave(self) -> None:
         """Remove the member; it may be removed already.
@@ -74,7 +78,9 @@ class LocalEtcdMember:
             FailedPrecondition: It is the only member, or the others would lose quorum.
             DrayError: etcd failed.
         """
-        urls = ",".join(client_url(address) for address in (*self._others, self._address))
+        urls = ",".join(
+            client_url(address) for address in (*self._other_manager_addresses, self._address)
+        )
         await asyncio.to_thread(remove_member, urls, self._tls, self._name, self._address)
 
     async def _is_responding(self, address: str) -> bool:

@@ -76,13 +76,13 @@ class EncryptingWriter:
         self._encrypt_chunk(bytes(self._buffer), is_last=True)
 
     def _encrypt_chunk(self, chunk: bytes, *, is_last: bool) -> None:
-        nonce = _nonce(self._number, is_last=is_last)
+        nonce = _chunk_nonce(self._number, is_last=is_last)
         self._file.write(self._cipher.encrypt(nonce, chunk, self._header))
         self._number += 1
 
 
 def is_encrypted_with_key(file: BinaryIO, name: str) -> bool:
-    """Return whether a key opens a file, and no passphrase.
+    """Return whether a backup is encrypted with a key rather than a passphrase.
 
     Args:
         file: The sealed file, at its beginning.
@@ -133,7 +133,7 @@ def _read_passphrase_header(file: BinaryIO, passphrase: str, name: str) -> tuple
     head = MAGIC + file.read(HEADER_BYTES - len(MAGIC))
     cost_log2 = head[len(MAGIC)] if len(head) == HEADER_BYTES else 0
     if cost_log2 not in COSTS_LOG2:
-        raise _damaged_error(name)
+        raise _corrupt_backup_error(name)
     salt, expected = head[len(MAGIC) + 1 : -CHECK_BYTES], head[-CHECK_BYTES:]
     key, check = _derive_from_passphrase(passphrase, salt, cost_log2)
     if not hmac.compare_digest(check, expected):
@@ -145,7 +145,7 @@ def _read_key_header(file: BinaryIO, keys: Mapping[int, bytes], name: str) -> tu
     """Read the rest of the header; return the file key and the complete header."""
     rest = file.read(NUMBER_BYTES + SALT_BYTES)
     if len(rest) < NUMBER_BYTES + SALT_BYTES:
-        raise _damaged_error(name)
+        raise _corrupt_backup_error(name)
     number = int.from_bytes(rest[:NUMBER_BYTES], "big")
     if number not in keys:
         raise InvalidRequest(
@@ -157,18 +157,18 @@ def _read_key_header(file: BinaryIO, keys: Mapping[int, bytes], name: str) -> tu
 
 
 def _decrypt_body(file: BinaryIO, cipher: AESGCM, head: bytes, name: str) -> Iterator[bytes]:
-    number = 0
+    chunk_index = 0
     chunk = file.read(CHUNK_BYTES + TAG_BYTES)
     while True:
         following = file.read(CHUNK_BYTES + TAG_BYTES)
-        nonce = _nonce(number, is_last=not following)
+        nonce = _chunk_nonce(chunk_index, is_last=not following)
         try:
             yield cipher.decrypt(nonce, chunk, head)
         except (InvalidTag, ValueError) as error:
-            raise _damaged_error(name) from error
+            raise _corrupt_backup_error(name) from error
         if not following:
             return
-        chunk, number = following, number + 1
+        chunk, chunk_index = following, chunk_index + 1
 
 
 def _derive_from_passphrase(passphrase: str, salt: bytes, cost_log2: int) -> tuple[bytes, bytes]:
@@ -179,13 +179,13 @@ def _derive_from_passphrase(passphrase: str, salt: bytes, cost_log2: int) -> tup
 
 
 def _derive_file_key(key: bytes, salt: bytes) -> bytes:
-    """Return the key of one file: secrets in etcd, and other files, have others."""
+    """Derive a key that is unique to one file."""
     return HKDF(SHA256(), KEY_BYTES, salt, b"dray backup").derive(key)
 
 
-def _nonce(number: int, *, is_last: bool) -> bytes:
-    return number.to_bytes(11, "big") + bytes([is_last])
+def _chunk_nonce(chunk_index: int, *, is_last: bool) -> bytes:
+    return chunk_index.to_bytes(11, "big") + bytes([is_last])
 
 
-def _damaged_error(name: str) -> InvalidRequest:
+def _corrupt_backup_error(name: str) -> InvalidRequest:
     return InvalidRequest(f"{name} is incomplete or was changed", hint="use another backup")

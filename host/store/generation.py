@@ -50,7 +50,7 @@ def raise_generation(layout: Layout, name: str, above: int) -> int:
     from dray.scheduler import init
 
     files = layout.store_identity
-    with _temporary_etcd(layout, name) as (url, process, log):
+    with _run_temporary_etcd(layout, name) as (url, process, log):
         deadline_s = time.monotonic() + START_TIMEOUT_S
         while True:
             try:
@@ -75,11 +75,11 @@ def raise_generation(layout: Layout, name: str, above: int) -> int:
 
 
 @contextlib.contextmanager
-def _temporary_etcd(
+def _run_temporary_etcd(
     layout: Layout, name: str
 ) -> Iterator[tuple[str, subprocess.Popen[bytes], Path]]:
     """Run etcd on random loopback ports; yield its URL, its process and its log."""
-    client, peer = (f"https://{LOOPBACK}:{port}" for port in _free_ports())
+    client, peer = (f"https://{LOOPBACK}:{port}" for port in _find_two_free_ports())
     options = store_options(layout, name, LOOPBACK) | {
         "listen-client-urls": client,
         "advertise-client-urls": client,
@@ -109,7 +109,7 @@ def _temporary_etcd(
         log.unlink()
 
 
-def _free_ports() -> tuple[int, int]:
+def _find_two_free_ports() -> tuple[int, int]:
     with socket.socket() as one, socket.socket() as other:
         one.bind((LOOPBACK, 0))
         other.bind((LOOPBACK, 0))

@@ -43,31 +43,31 @@ def has_etcd_data(layout: Layout) -> bool:
     return any((layout.store_data / "member/wal").glob("*.wal"))
 
 
-def set_etcd_data_aside(layout: Layout, verb: str) -> None:
+def set_etcd_data_aside(layout: Layout, command_name: str) -> None:
     """Rename the data directory of a removed member, so that etcd starts empty."""
     if has_etcd_data(layout):
-        kept = _set_aside_path(layout, verb)
+        kept = _set_aside_path(layout, command_name)
         keep_earlier_copy(kept)
         layout.store_data.rename(kept)
 
 
 def keep_earlier_copy(path: Path) -> None:
-    """Give a number to what an earlier command has set aside: it may be the only good copy."""
+    """Keep data that an earlier command moved aside: it may be the only good copy."""
     if path.exists():
         numbered = (path.with_name(f"{path.name}-{number}") for number in itertools.count(1))
         path.rename(next(candidate for candidate in numbered if not candidate.exists()))
 
 
-def restore_set_aside_data(layout: Layout, verb: str) -> None:
+def restore_set_aside_data(layout: Layout, command_name: str) -> None:
     """Undo `set_etcd_data_aside` if the command was interrupted before new data was in place."""
-    kept = _set_aside_path(layout, verb)
+    kept = _set_aside_path(layout, command_name)
     if kept.exists() and not has_etcd_data(layout):
         shutil.rmtree(layout.store_data, ignore_errors=True)
         kept.rename(layout.store_data)
 
 
-def _set_aside_path(layout: Layout, verb: str) -> Path:
-    return layout.store_data.with_name(f"etcd.before-{verb}")
+def _set_aside_path(layout: Layout, command_name: str) -> Path:
+    return layout.store_data.with_name(f"etcd.before-{command_name}")
 
 
 def is_member(urls: str, tls: Tls, name: str) -> bool:
@@ -172,7 +172,7 @@ def move_member(urls: str, tls: Tls, name: str, address: str) -> bool:
     return has_changed
 
 
-def _call_members_api(urls: str, tls: Tls, ask: Callable[[EtcdMembers], Awaitable[_T]]) -> _T:
+def _call_members_api(urls: str, tls: Tls, call: Callable[[EtcdMembers], Awaitable[_T]]) -> _T:
     from dray.scheduler.store.etcd.members import EtcdMembers
 
     addresses = [url.address for url in parse_service_urls(urls)]
@@ -180,7 +180,7 @@ def _call_members_api(urls: str, tls: Tls, ask: Callable[[EtcdMembers], Awaitabl
     async def act() -> _T:
         members = EtcdMembers(addresses, tls)
         try:
-            return await ask(members)
+            return await call(members)
         finally:
             await members.close()
 

@@ -70,29 +70,37 @@ def restore(
         FailedPrecondition: etcd runs here, or a program is missing.
         OSError: The disk is full, or the file cannot be read.
     """
-    _refuse_running(layout)
-    home = layout.manager.resolve()  # it may be a link to another disk, and stays there
-    is_mount = home.is_mount()  # then its siblings are on another disk
-    replaced = home / "before-restore" if is_mount else home.with_name("manager.before-restore")
-    staging = Layout(home / "restore" if is_mount else home.with_name("restore"))
+    _check_etcd_stopped(layout)
+    manager_directory = (
+        layout.manager.resolve()
+    )  # it may be a link to another disk, and stays there
+    is_mount = manager_directory.is_mount()  # then its siblings are on another disk
+    replaced = (
+        manager_directory / "before-restore"
+        if is_mount
+        else manager_directory.with_name("manager.before-restore")
+    )
+    staging = Layout(
+        manager_directory / "restore" if is_mount else manager_directory.with_name("restore")
+    )
     shutil.rmtree(staging.root, ignore_errors=True)
     try:
         staging.manager.mkdir(mode=0o700, parents=True)
         snapshot = staging.manager / "snapshot.db"
-        made_unix_s = _unpack(file, secret, staging, snapshot)
+        made_unix_s = _extract_backup(file, secret, staging, snapshot)
         restore_data(snapshot, staging, name, address)
         snapshot.unlink()
         issue_store_certificate(staging, read_store_authority(staging), address, now_unix_s)
         generation = raise_generation(staging, name, seen_generation(layout))
-        has_old = home.exists()
+        has_old = manager_directory.exists()
         if has_old:
             keep_earlier_copy(replaced)
         if is_mount:
-            _swap_contents(home, staging, replaced)
+            _swap_mount_contents(manager_directory, staging, replaced)
         else:
             if has_old:
-                home.rename(replaced)
-            staging.manager.rename(home)
+                manager_directory.rename(replaced)
+            staging.manager.rename(manager_directory)
         older = replaced / layout.backups.name
         if older.exists():  # one of them may be wanted next
             older.rename(layout.backups)
@@ -103,18 +111,18 @@ def restore(
     return RestoreResult(made_unix_s, generation, replaced if has_old else None)
 
 
-def _swap_contents(home: Path, staging: Layout, replaced: Path) -> None:
+def _swap_mount_contents(mount_point: Path, staging: Layout, replaced: Path) -> None:
     """Swap the contents of a mount point, which cannot be renamed itself."""
-    stay = {staging.root, home / "lost+found", *home.glob(f"{replaced.name}-*")}
-    old = [path for path in home.iterdir() if path not in stay]
+    kept_paths = {staging.root, mount_point / "lost+found", *mount_point.glob(f"{replaced.name}-*")}
+    old = [path for path in mount_point.iterdir() if path not in kept_paths]
     replaced.mkdir(mode=0o700)
     for path in old:
         path.rename(replaced / path.name)
     for path in list(staging.manager.iterdir()):
-        path.rename(home / path.name)
+        path.rename(mount_point / path.name)
 
 
-def _refuse_running(layout: Layout) -> None:
+def _check_etcd_stopped(layout: Layout) -> None:
     """Refuse if etcd has its data open: it locks this file."""
     try:
         database = os.open(layout.store_data / "member/snap/db", os.O_RDWR | os.O_CLOEXEC)
@@ -131,18 +139,18 @@ def _refuse_running(layout: Layout) -> None:
         os.close(database)
 
 
-def _unpack(file: Path, secret: Secret, layout: Layout, snapshot: Path) -> float:
+def _extract_backup(file: Path, secret: Secret, layout: Layout, snapshot: Path) -> float:
     """Write a backup's keys and snapshot; return when it was made."""
-    with file.open("rb") as sealed:
-        parts = decrypt_chunks(sealed, secret, str(file))
-        first = next(parts)
+    with file.open("rb") as encrypted:
+        chunks = decrypt_chunks(encrypted, secret, str(file))
+        first = next(chunks)
         end = LENGTH_BYTES + int.from_bytes(first[:LENGTH_BYTES], "big")
         made_unix_s, keys = _read_manifest(first[LENGTH_BYTES:end], file)
         for name, path in key_files(layout).items():
             if name not in keys:
                 raise InvalidRequest(f"{file} lacks {name}")
             write_file(path, keys[name])
-        _write_snapshot(snapshot, first[end:], parts)
+        _write_snapshot(snapshot, first[end:], chunks)
     return made_unix_s
 
 

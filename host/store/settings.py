@@ -29,7 +29,7 @@ __all__ = [
 
 LOOPBACK: Final = "127.0.0.1"
 QUOTA_BYTES: Final = 2 * 1024**3
-_HEADER: Final = "# Settings of etcd. dray writes this file; etcd reads it when it starts.\n"
+_FILE_HEADER: Final = "# Settings of etcd. dray writes this file; etcd reads it when it starts.\n"
 # On these, etcd 3.4 starts only with ETCD_UNSUPPORTED_ARCH set to Go's name for them.
 _UNSUPPORTED_ARCHITECTURES: Final = {
     "aarch64": "arm64",
@@ -60,7 +60,7 @@ def store_settings(layout: Layout, name: str, address: str, initial_cluster: str
             there are data etcd takes the members from them.
     """
     options = store_options(layout, name, address, initial_cluster)
-    return _HEADER + yaml.safe_dump(options, sort_keys=False)
+    return _FILE_HEADER + yaml.safe_dump(options, sort_keys=False)
 
 
 def store_options(
@@ -116,5 +116,5 @@ def read_member_identity(layout: Layout) -> tuple[str, str]:
 def store_command(settings: Path) -> tuple[str, ...]:
     """Return the command that starts etcd with a configuration file."""
     command = ("etcd", "--config-file", str(settings))
-    processor = _UNSUPPORTED_ARCHITECTURES.get(platform.machine())
-    return ("env", f"ETCD_UNSUPPORTED_ARCH={processor}", *command) if processor else command
+    architecture = _UNSUPPORTED_ARCHITECTURES.get(platform.machine())
+    return ("env", f"ETCD_UNSUPPORTED_ARCH={architecture}", *command) if architecture else command

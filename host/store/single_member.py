@@ -34,7 +34,7 @@ def make_single_member(layout: Layout, name: str, address: str) -> int:
     shutil.rmtree(staging.root, ignore_errors=True)
     try:
         staging.manager.mkdir(mode=0o700, parents=True)
-        for original, copy in zip(_identity(layout), _identity(staging), strict=True):
+        for original, copy in zip(_etcd_tls_paths(layout), _etcd_tls_paths(staging), strict=True):
             shutil.copy2(original, copy)
         restore_data(layout.store_data / "member/snap/db", staging, name, address, has_digest=False)
         generation = raise_generation(staging, name, seen_generation(layout))
@@ -45,6 +45,6 @@ def make_single_member(layout: Layout, name: str, address: str) -> int:
     return generation
 
 
-def _identity(layout: Layout) -> tuple[Path, Path, Path]:
+def _etcd_tls_paths(layout: Layout) -> tuple[Path, Path, Path]:
     files = layout.store_identity
     return files.cert, files.key, files.ca

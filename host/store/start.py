@@ -29,7 +29,7 @@ def main(settings: Path) -> None:
     """Renew the certificate if it is due, and replace this process with etcd."""
     layout = Layout(settings.parents[2])
     assert layout.store_settings == settings, settings
-    _wait_while_superseded(layout)
+    _wait_while_data_is_stale(layout)
     if (address := read_member_identity(layout)[1]) and not is_local_address(address):
         # With `ip_nonlocal_bind`, a copy of the disk would take the original's place among peers.
         sys.exit(f"dray: this host does not have etcd's address {address}: run `dray readdress`")
@@ -45,7 +45,7 @@ def main(settings: Path) -> None:
     os.execvp(command[0], command)  # noqa: S606  (a list of words, no shell)
 
 
-def _wait_while_superseded(layout: Layout) -> None:
+def _wait_while_data_is_stale(layout: Layout) -> None:
     if marker := read_superseded(layout.store_data):
         print(f"dray: {marker.problem}; {marker.hint}", file=sys.stderr, flush=True)
     while read_superseded(layout.store_data):

@@ -44,7 +44,7 @@ def _bind(server: socket.socket, path: Path) -> None:
     server.listen(BACKLOG)
 
 
-async def serve(server: socket.socket, answer: Callable[[str], Awaitable[str]]) -> None:
+async def serve(server: socket.socket, handle_request: Callable[[str], Awaitable[str]]) -> None:
     """Serve requests one at a time; never returns."""
     loop = asyncio.get_running_loop()
     while True:
@@ -55,14 +55,14 @@ async def serve(server: socket.socket, answer: Callable[[str], Awaitable[str]]) 
                     request = await loop.sock_recv(connection, MESSAGE_BYTES_MAX)
             except (ConnectionError, TimeoutError):
                 continue
-            response = await answer(request.decode(errors="replace"))
+            response = await handle_request(request.decode(errors="replace"))
             with contextlib.suppress(ConnectionError):  # the client has stopped waiting
                 await loop.sock_sendall(
                     connection, (_RESPONSE_PREFIX + response.encode())[:MESSAGE_BYTES_MAX]
                 )
 
 
-async def ask(path: Path, question: str) -> str | None:
+async def ask(path: Path, request_text: str) -> str | None:
     """Send a request and return the response; None if nothing listens on the socket.
 
     Raises:
@@ -76,11 +76,11 @@ async def ask(path: Path, question: str) -> str | None:
         except (FileNotFoundError, ConnectionRefusedError):
             return None
         try:
-            await loop.sock_sendall(connection, question.encode())
+            await loop.sock_sendall(connection, request_text.encode())
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 response = await loop.sock_recv(connection, MESSAGE_BYTES_MAX)
         except (ConnectionError, TimeoutError):
             response = b""
     if not response.startswith(_RESPONSE_PREFIX):
-        raise Unavailable(f"`dray daemon` has not answered to {question!r}")
+        raise Unavailable(f"`dray daemon` has not answered to {request_text!r}")
     return response.removeprefix(_RESPONSE_PREFIX).decode(errors="replace")

@@ -73,11 +73,11 @@ def daemons_of(layout: Layout) -> tuple[Daemon, ...]:
     )
     return (
         etcd,
-        _dray_daemon("scheduler", layout.scheduler_settings),
+        _define_dray_daemon("scheduler", layout.scheduler_settings),
         api,
-        _dray_daemon("node", settings),
+        _define_dray_daemon("node", settings),
     )
 
 
-def _dray_daemon(name: str, settings: Path) -> Daemon:
+def _define_dray_daemon(name: str, settings: Path) -> Daemon:
     return Daemon(name, (*DRAY, name, "run", "--config", str(settings)), settings)

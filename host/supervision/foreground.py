@@ -27,12 +27,12 @@ async def run_daemons(layout: Layout, report: Callable[[str], None]) -> None:
     Raises:
         FailedPrecondition: systemd or another `dray daemon` manages them.
     """
-    lock = await asyncio.to_thread(_prepare, layout)
+    lock = await asyncio.to_thread(_acquire_supervisor_lock, layout)
     daemons = daemons_of(layout)
     supervisor = ProcessSupervisor(daemons, layout.logs, report, random.Random())
 
-    async def answer(question: str) -> str:
-        verb, _, name = question.partition(" ")
+    async def handle_request(request: str) -> str:
+        verb, _, name = request.partition(" ")
         if not any(daemon.name == name for daemon in daemons):
             return ""  # a daemon of a later release
         match verb:
@@ -53,7 +53,7 @@ async def run_daemons(layout: Layout, report: Callable[[str], None]) -> None:
     try:
         async with listening(control_socket(layout)) as server, asyncio.TaskGroup() as group:
             group.create_task(supervisor.run_forever(), name="supervisor")
-            group.create_task(serve(server, answer), name="control")
+            group.create_task(serve(server, handle_request), name="control")
     except ExceptionGroup as errors:
         raise errors.exceptions[0] from None
     finally:
@@ -61,7 +61,7 @@ async def run_daemons(layout: Layout, report: Callable[[str], None]) -> None:
         os.close(lock)
 
 
-def _prepare(layout: Layout) -> int:
+def _acquire_supervisor_lock(layout: Layout) -> int:
     """Check that nothing else manages the daemons; take the lock and return its descriptor."""
     if has_systemd(layout):
         raise FailedPrecondition(

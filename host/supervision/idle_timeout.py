@@ -16,30 +16,33 @@ from typing import Final
 __all__ = ["IdleTimeCounter", "IdleTimeout"]
 
 PROCESSES: Final = Path("/proc")
-_NS: Final = 1e9
+_NANOSECONDS_PER_S: Final = 1e9
 
 
 class IdleTimeCounter:
     """Accumulates the time in which no watched process was busy."""
 
-    def __init__(self, now_s: float, worked_s: float) -> None:
+    def __init__(self, now_s: float, busy_total_s: float) -> None:
         """Start counting.
 
         Args:
             now_s: The monotonic time.
-            worked_s: The processes' total busy time so far.
+            busy_total_s: The processes' total busy time so far.
         """
-        self._began_s = self._last_s = now_s
-        self._worked_s = worked_s
+        self._started_at_s = self._last_sample_at_s = now_s
+        self._last_busy_total_s = busy_total_s
         self.passed_s = 0.0
         self.waited_s = 0.0
 
-    def note(self, now_s: float, worked_s: float) -> None:
+    def note(self, now_s: float, busy_total_s: float) -> None:
         """Add a sample. The total may shrink, because exited processes drop out of it."""
-        passed_s, work_s = now_s - self._last_s, max(0.0, worked_s - self._worked_s)
-        self.waited_s += max(0.0, passed_s - work_s)
-        self._last_s, self._worked_s = now_s, worked_s
-        self.passed_s = now_s - self._began_s
+        passed_s, busy_s = (
+            now_s - self._last_sample_at_s,
+            max(0.0, busy_total_s - self._last_busy_total_s),
+        )
+        self.waited_s += max(0.0, passed_s - busy_s)
+        self._last_sample_at_s, self._last_busy_total_s = now_s, busy_total_s
+        self.passed_s = now_s - self._started_at_s
 
 
 class IdleTimeout:
@@ -53,25 +56,25 @@ class IdleTimeout:
             process_ids: Returns the processes being waited for and those that they depend on.
         """
         self._timeout_s = timeout_s
-        self._process_ids = process_ids
+        self._list_process_ids = process_ids
         self.waits = IdleTimeCounter(time.monotonic(), 0.0)
 
     async def is_over(self) -> bool:
         """Return whether the processes have been idle for too long."""
-        worked_s = await asyncio.to_thread(_busy_time_s, tuple(self._process_ids()))
-        self.waits.note(time.monotonic(), worked_s)
+        busy_total_s = await asyncio.to_thread(_total_busy_time_s, tuple(self._list_process_ids()))
+        self.waits.note(time.monotonic(), busy_total_s)
         return self.waits.waited_s >= self._timeout_s
 
 
-def _busy_time_s(process_ids: tuple[int, ...]) -> float:
+def _total_busy_time_s(process_ids: tuple[int, ...]) -> float:
     """Return the total time that the processes' threads were running or runnable."""
     files = (file for pid in process_ids for file in PROCESSES.glob(f"{pid}/task/*/schedstat"))
-    return sum(map(_read_busy_s, files))
+    return sum(map(_read_thread_busy_time_s, files))
 
 
-def _read_busy_s(file: Path) -> float:
+def _read_thread_busy_time_s(file: Path) -> float:
     try:
         ran_ns, kept_waiting_ns, _ = file.read_text().split()
     except (OSError, ValueError):  # the thread has exited
         return 0.0
-    return (int(ran_ns) + int(kept_waiting_ns)) / _NS
+    return (int(ran_ns) + int(kept_waiting_ns)) / _NANOSECONDS_PER_S

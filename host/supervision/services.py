@@ -36,7 +36,7 @@ FIRST_SOCKET_FD: Final = 3  # the first descriptor that systemd passes: `sd_list
 PACKAGED_UNITS: Final = Path(__file__).parents[1] / "units"
 # `dray daemon` keeps running through an upgrade. An older release exits, with all its daemons, when
 # it is asked to start one that it does not know.
-_ALWAYS_KNOWN: Final = frozenset({"etcd", "scheduler", "node"})
+_DAEMONS_OF_ALL_RELEASES: Final = frozenset({"etcd", "scheduler", "node"})
 
 
 class Services(Protocol):
@@ -81,8 +81,8 @@ class Systemd:
 
     def __init__(self, layout: Layout, call: Call = _call) -> None:
         """Use `call` to run systemd's commands."""
-        self._units = layout.root / "etc/systemd/system"
-        self._daemons = {daemon.name: daemon for daemon in daemons_of(layout)}
+        self._unit_directory = layout.root / "etc/systemd/system"
+        self._daemons_by_name = {daemon.name: daemon for daemon in daemons_of(layout)}
         self._call = call
 
     async def start(self, name: str) -> None:
@@ -92,18 +92,20 @@ class Systemd:
             FailedPrecondition: Its program is missing, systemd refuses, or the administrator has
                 written a unit of that name.
         """
-        if name == "docker-api" and await asyncio.to_thread(has_custom_api_unit, self._units):
+        if name == "docker-api" and await asyncio.to_thread(
+            has_custom_api_unit, self._unit_directory
+        ):
             raise FailedPrecondition(
-                f"{self._units / _unit_name(name)} is not dray's own and is kept, so this machine "
+                f"{self._unit_directory / _service_unit_name(name)} is not dray's own and is kept, so this machine "
                 "does not serve the Docker API of its cluster",
                 hint=f"rename yours, and run `{sys.executable} -P -m dray.cli.machine.packaged "
                 "complete`",
             )
-        await asyncio.to_thread(self._install, self._daemons[name])
-        first, *_ = self._units_of(name)
-        await self._systemctl("daemon-reload")
-        await self._systemctl("enable", first)
-        await self._systemctl("start", IGNORE_DEPENDENCIES, first)
+        await asyncio.to_thread(self._install_units, self._daemons_by_name[name])
+        first, *_ = self._list_unit_names(name)
+        await self._run_systemctl("daemon-reload")
+        await self._run_systemctl("enable", first)
+        await self._run_systemctl("start", IGNORE_DEPENDENCIES, first)
 
     async def stop(self, name: str) -> None:
         """Stop, disable and remove a unit.
@@ -111,16 +113,18 @@ class Systemd:
         Raises:
             FailedPrecondition: systemd refuses.
         """
-        if name == "docker-api" and await asyncio.to_thread(has_custom_api_unit, self._units):
+        if name == "docker-api" and await asyncio.to_thread(
+            has_custom_api_unit, self._unit_directory
+        ):
             return
-        units = self._units_of(name)
-        await self._systemctl("stop", *units, also=EXIT_NOT_LOADED)
-        files = [self._units / unit for unit in units]
+        units = self._list_unit_names(name)
+        await self._run_systemctl("stop", *units, allowed_status=EXIT_NOT_LOADED)
+        files = [self._unit_directory / unit for unit in units]
         if await asyncio.to_thread(files[0].exists):
-            await self._systemctl("disable", units[0])
+            await self._run_systemctl("disable", units[0])
             for file in files:
                 await asyncio.to_thread(file.unlink, missing_ok=True)
-            await self._systemctl("daemon-reload")
+            await self._run_systemctl("daemon-reload")
 
     async def restart(self, name: str) -> None:
         """Restart a unit.
@@ -128,51 +132,56 @@ class Systemd:
         Raises:
             FailedPrecondition: systemd refuses.
         """
-        await self._systemctl("restart", IGNORE_DEPENDENCIES, _unit_name(name))
+        await self._run_systemctl("restart", IGNORE_DEPENDENCIES, _service_unit_name(name))
 
     async def failure(self, name: str) -> str:
         """Return the end of a unit's journal; an empty text if the unit runs."""
         properties = ",".join(STATE_PROPERTIES)
         _, state = await self._call(
-            "systemctl", "show", f"--property={properties}", _unit_name(name)
+            "systemctl", "show", f"--property={properties}", _service_unit_name(name)
         )
         if is_unit_running(state, time.monotonic()):
             return ""
         options = ("--quiet", "--no-pager", "--output=cat", f"--lines={LOG_LINES_SHOWN}")
         # The daemon's own output; else systemd's messages, such as a failure to execute it.
-        for selector in (f"_SYSTEMD_UNIT={_unit_name(name)}", f"--unit={_unit_name(name)}"):
+        for selector in (
+            f"_SYSTEMD_UNIT={_service_unit_name(name)}",
+            f"--unit={_service_unit_name(name)}",
+        ):
             _, lines = await self._call("journalctl", *options, selector)
             if lines:
                 return lines
-        return f"{_unit_name(name)} does not run, and has no output"
+        return f"{_service_unit_name(name)} does not run, and has no output"
 
-    def _units_of(self, name: str) -> tuple[str, ...]:
+    def _list_unit_names(self, name: str) -> tuple[str, ...]:
         """Return a daemon's units; the first is what starts with the host."""
-        sockets = (f"dray-{name}.socket",) if self._daemons[name].activation_sockets else ()
-        return (*sockets, _unit_name(name))
+        sockets = (f"dray-{name}.socket",) if self._daemons_by_name[name].activation_sockets else ()
+        return (*sockets, _service_unit_name(name))
 
-    def _install(self, daemon: Daemon) -> None:
+    def _install_units(self, daemon: Daemon) -> None:
         program = shutil.which(daemon.command[0])
         if program is None:
             raise FailedPrecondition(
                 f"there is no {daemon.command[0]} on this machine's PATH",
                 hint="install it: apt install etcd-server",
             )
-        self._units.mkdir(parents=True, exist_ok=True)
-        *sockets, name = self._units_of(daemon.name)
+        self._unit_directory.mkdir(parents=True, exist_ok=True)
+        *sockets, name = self._list_unit_names(daemon.name)
         command = (program, *daemon.command[1:])
         if sockets:
             numbers = range(FIRST_SOCKET_FD, FIRST_SOCKET_FD + len(daemon.activation_sockets))
             command = (*command, "--listeners", ",".join(map(str, numbers)))
         (packaged,) = PACKAGED_UNITS.rglob(name)
-        (self._units / name).write_text(unit_text(packaged.read_text("utf-8"), command), "utf-8")
+        (self._unit_directory / name).write_text(
+            unit_text(packaged.read_text("utf-8"), command), "utf-8"
+        )
         for socket_unit in sockets:
             (packaged,) = PACKAGED_UNITS.rglob(socket_unit)
-            (self._units / socket_unit).write_text(packaged.read_text("utf-8"), "utf-8")
+            (self._unit_directory / socket_unit).write_text(packaged.read_text("utf-8"), "utf-8")
 
-    async def _systemctl(self, *words: str, also: int = 0) -> None:
+    async def _run_systemctl(self, *words: str, allowed_status: int = 0) -> None:
         status, output = await self._call("systemctl", "--quiet", *words)
-        if status not in (0, also):
+        if status not in (0, allowed_status):
             raise FailedPrecondition(f"systemctl {' '.join(words)}: {output}")
 
 
@@ -192,25 +201,27 @@ class ForegroundServices:
 
     async def start(self, name: str) -> None:
         """Let `dray daemon` start a daemon now; without it, or for an unknown one, do nothing."""
-        if await self._is_known(name):
+        if await self._supervisor_knows_daemon(name):
             await ask(self._socket, f"start {name}")
 
     async def stop(self, name: str) -> None:
-        """Let `dray daemon` end a daemon until it is started, or its settings are recreated."""
+        """Stop a daemon until it is started again, or its settings are recreated."""
         await ask(self._socket, f"stop {name}")
 
     async def restart(self, name: str) -> None:
-        """Let `dray daemon` end a daemon and start it again, if it knows it."""
-        if await self._is_known(name):
+        """Restart a daemon, if `dray daemon` knows it."""
+        if await self._supervisor_knows_daemon(name):
             await ask(self._socket, f"restart {name}")
 
     async def failure(self, name: str) -> str:
         """Return the end of a daemon's log; an empty text if it runs."""
-        answer = await ask(self._socket, f"failure {name}")
-        return "nothing starts it on this machine: run `dray daemon`" if answer is None else answer
+        response = await ask(self._socket, f"failure {name}")
+        return (
+            "nothing starts it on this machine: run `dray daemon`" if response is None else response
+        )
 
-    async def _is_known(self, name: str) -> bool:
-        return name in _ALWAYS_KNOWN or bool(await ask(self._socket, f"has {name}"))
+    async def _supervisor_knows_daemon(self, name: str) -> bool:
+        return name in _DAEMONS_OF_ALL_RELEASES or bool(await ask(self._socket, f"has {name}"))
 
 
 def detect_services(layout: Layout) -> Services:
@@ -231,7 +242,7 @@ def has_custom_api_unit(units: Path) -> bool:
     Args:
         units: The directory of the host's units.
     """
-    file = units / _unit_name("docker-api")
+    file = units / _service_unit_name("docker-api")
     return file.is_file() and "--listeners" not in file.read_text("utf-8", "replace")
 
 
@@ -240,5 +251,5 @@ def control_socket(layout: Layout) -> Path:
     return layout.root / "run/dray-run.sock"
 
 
-def _unit_name(name: str) -> str:
+def _service_unit_name(name: str) -> str:
     return f"dray-{name}.service"

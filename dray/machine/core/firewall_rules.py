@@ -13,19 +13,19 @@ __all__ = ["FIREWALL_TOOLS", "closed_ports", "default_drop_chains", "open_ports_
 
 FIREWALL_TOOLS: Final = ("ufw", "firewalld")
 # "7400:7401/tcp  ALLOW  192.0.2.0/24", "Anywhere on eth1  ALLOW IN  Anywhere"; not of IPv6.
-_UFW_RULE: Final = re.compile(
+_UFW_ALLOW_RULE_PATTERN: Final = re.compile(
     r"^(?:\S+ )?(Anywhere|[\d,:]+)(?:/(tcp|udp))?(?: on \S+)? +(?:ALLOW|LIMIT)(?! OUT| FWD)",
     re.MULTILINE,
 )
-_FIREWALLD_PORT: Final = re.compile(r"([\d-]+)/(tcp|udp)")
+_FIREWALLD_PORT_PATTERN: Final = re.compile(r"([\d-]+)/(tcp|udp)")
 
 
 def open_ports_command(ports: Iterable[str], tools: tuple[str, ...] = ()) -> str:
     """Return the commands that open ports, for these tools; none: for all."""
-    return "; ".join(_open_commands(tuple(ports), tools or FIREWALL_TOOLS))
+    return "; ".join(_allow_port_commands(tuple(ports), tools or FIREWALL_TOOLS))
 
 
-def _open_commands(ports: tuple[str, ...], tools: tuple[str, ...]) -> Iterator[str]:
+def _allow_port_commands(ports: tuple[str, ...], tools: tuple[str, ...]) -> Iterator[str]:
     if "ufw" in tools:
         numbers: dict[str, list[str]] = {}
         for port in ports:
@@ -40,15 +40,15 @@ def _open_commands(ports: tuple[str, ...], tools: tuple[str, ...]) -> Iterator[s
         yield f"firewall-cmd --permanent {added} && firewall-cmd --reload"
 
 
-def closed_ports(ports: Iterable[str], tool: str, said: str) -> tuple[str, ...]:
+def closed_ports(ports: Iterable[str], tool: str, listing: str) -> tuple[str, ...]:
     """Return the given ports that no rule allows from any source.
 
     Args:
         ports: The ports.
         tool: One of `FIREWALL_TOOLS`.
-        said: What `ufw status` or `firewall-cmd --list-ports` printed.
+        listing: What `ufw status` or `firewall-cmd --list-ports` printed.
     """
-    rules = (_UFW_RULE if tool == "ufw" else _FIREWALLD_PORT).findall(said)
+    rules = (_UFW_ALLOW_RULE_PATTERN if tool == "ufw" else _FIREWALLD_PORT_PATTERN).findall(listing)
     return tuple(
         port
         for port in ports
@@ -62,8 +62,8 @@ def _rule_allows(numbers: str, protocol: str, port: str) -> bool:
         return False
     if numbers == "Anywhere":
         return True
-    ends = [re.split("[:-]", part) for part in numbers.split(",") if part]
-    return any(int(first[0]) <= int(number) <= int(first[-1]) for first in ends)
+    port_ranges = [re.split("[:-]", part) for part in numbers.split(",") if part]
+    return any(int(bounds[0]) <= int(number) <= int(bounds[-1]) for bounds in port_ranges)
 
 
 def default_drop_chains(ruleset: str, hook: str) -> tuple[str, ...]:

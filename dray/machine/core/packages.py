@@ -40,13 +40,13 @@ class Distribution:
     starts_services: bool = False
 
 
-_RHEL: Final = {
+_RHEL_PACKAGES: Final = {
     **{program: package for program, package in _COMMON_PACKAGES.items() if program != "dockerd"},
     "bridge": "iproute",
     "ip": "iproute",
     "iptables": "iptables-nft",
 }
-_BY_ID: Final = {
+_DISTRIBUTIONS_BY_OS_ID: Final = {
     "alpine": Distribution("apk add", _COMMON_PACKAGES),
     "arch": Distribution("pacman -S", _COMMON_PACKAGES),
     "debian": Distribution(
@@ -55,14 +55,15 @@ _BY_ID: Final = {
         refresh="apt update",
         starts_services=True,
     ),
-    "fedora": Distribution("dnf install", {**_RHEL, "dockerd": "moby-engine"}),
+    "fedora": Distribution("dnf install", {**_RHEL_PACKAGES, "dockerd": "moby-engine"}),
     # Neither Docker nor etcd is in its repositories.
     "rhel": Distribution(
-        "dnf install", {program: name for program, name in _RHEL.items() if program != "etcd"}
+        "dnf install",
+        {program: name for program, name in _RHEL_PACKAGES.items() if program != "etcd"},
     ),
     "suse": Distribution("zypper install", _COMMON_PACKAGES),
 }
-_ID_ALIASES: Final = {"centos": "rhel", "opensuse": "suse", "ubuntu": "debian"}
+_OS_ID_ALIASES: Final = {"centos": "rhel", "opensuse": "suse", "ubuntu": "debian"}
 
 
 def distribution(ids: Iterable[str]) -> Distribution | None:
@@ -72,6 +73,6 @@ def distribution(ids: Iterable[str]) -> Distribution | None:
         ids: `ID` of /etc/os-release, then the words of `ID_LIKE`: the closest one first.
     """
     for os_id in ids:
-        if family := _BY_ID.get(_ID_ALIASES.get(os_id, os_id)):
+        if family := _DISTRIBUTIONS_BY_OS_ID.get(_OS_ID_ALIASES.get(os_id, os_id)):
             return family
     return None

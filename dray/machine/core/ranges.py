@@ -49,27 +49,27 @@ def range_conflicts(
         own_devices: dray's interfaces, whose routes do not count.
         peers: Advertised addresses of all nodes.
     """
-    wanted = [ipaddress.ip_network(text) for text in ranges]
+    networks = [ipaddress.ip_network(text) for text in ranges]
     conflicts = [
-        f"the cluster's ranges {one} and {other} overlap"
-        for at, one in enumerate(wanted)
-        for other in wanted[at + 1 :]
-        if one.version == other.version and one.overlaps(other)
+        f"the cluster's ranges {network} and {other} overlap"
+        for index, network in enumerate(networks)
+        for other in networks[index + 1 :]
+        if network.version == other.version and network.overlaps(other)
     ]
     for address in peers:
-        number = ipaddress.ip_address(address)
+        peer_ip = ipaddress.ip_address(address)
         conflicts += [
-            f"node address {address} is within the cluster's range {one}: nodes and "
+            f"node address {address} is within the cluster's range {network}: nodes and "
             "containers need separate ranges; create the cluster with another one (dray "
             "init --range)"
-            for one in wanted
-            if number in one
+            for network in networks
+            if peer_ip in network
         ]
     conflicts += [
         f"the machine's own route {route.destination} (interface {route.device}) "
-        f"overlaps with the cluster's range {one}: remove it, or create the cluster "
+        f"overlaps with the cluster's range {cidr}: remove it, or create the cluster "
         "with another range (dray init --range)"
-        for route, one in collisions(ranges, routes, own_devices=own_devices)
+        for route, cidr in collisions(ranges, routes, own_devices=own_devices)
     ]
     return tuple(dict.fromkeys(conflicts))
 
@@ -78,14 +78,14 @@ def collisions(
     ranges: Iterable[str], routes: Iterable[HostRoute], *, own_devices: frozenset[str]
 ) -> Iterator[tuple[HostRoute, str]]:
     """Yield each conflicting route with the range that it overlaps; see `range_conflicts`."""
-    wanted = [ipaddress.ip_network(text) for text in ranges]
+    networks = [ipaddress.ip_network(text) for text in ranges]
     for route in routes:
         if route.device in own_devices or not route.device or route.destination == "default":
             continue
         destination = ipaddress.ip_network(route.destination)
-        for one in wanted:
-            if _collides(destination, one, route):
-                yield route, str(one)
+        for network in networks:
+            if _route_overlaps_range(destination, network, route):
+                yield route, str(network)
 
 
 def static_conflicts(addresses: Iterable[str], routes: Iterable[HostRoute]) -> tuple[str, ...]:
@@ -98,7 +98,7 @@ def static_conflicts(addresses: Iterable[str], routes: Iterable[HostRoute]) -> t
         addresses: IPv4 addresses from Compose files (`ipv4_address`).
         routes: All routes of the host's main table.
     """
-    known = [
+    on_link_routes = [
         (ipaddress.ip_network(route.destination), route)
         for route in routes
         if route.device and route.is_on_link and route.destination != "default"
@@ -107,13 +107,13 @@ def static_conflicts(addresses: Iterable[str], routes: Iterable[HostRoute]) -> t
         f"the address {address} of the service is within the machine's own route "
         f"{route.destination} (interface {route.device}): use another ipv4_address"
         for address in addresses
-        for network, route in known
+        for network, route in on_link_routes
         if ipaddress.ip_address(address) in network
     )
 
 
-def _collides(destination: _Network, wanted: _Network, route: HostRoute) -> bool:
-    if destination.version != wanted.version or not destination.overlaps(wanted):
+def _route_overlaps_range(destination: _Network, network: _Network, route: HostRoute) -> bool:
+    if destination.version != network.version or not destination.overlaps(network):
         return False
-    is_inside = destination.prefixlen >= wanted.prefixlen
+    is_inside = destination.prefixlen >= network.prefixlen
     return is_inside or route.is_on_link
