@@ -175,7 +175,7 @@ def static_address_problem(told: str, pools: Iterable[tuple[str, str]]) -> str:
             network = ipaddress.IPv4Network(subnet)
             gateways_by_subnet[network] = gateway or str(network[min(1, network.num_addresses - 1)])
     if not gateways_by_subnet:
-        return f"{told} is not in a subnet: the file gives the network none"
+        return f"{told} is not in a subnet: the network defines none"
     for network, gateway in gateways_by_subnet.items():
         if address not in network:
             continue

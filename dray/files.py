@@ -60,7 +60,7 @@ class DiskFiles:
             raise DrayError(
                 f"cannot read {path}: {os.strerror(number)}",
                 code=ErrorCode.FAILED_PRECONDITION,
-                hint="check its permissions and its folders'"
+                hint="check its permissions and its directories'"
                 if number in _PERMISSION_ERRNOS
                 else "",
             ) from error

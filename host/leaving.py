@@ -158,7 +158,7 @@ async def _leave_etcd(
     except DrayError as error:
         if not is_forced:
             raise
-        report(f"etcd still counts this machine as a member: {error.message}")
+        report(f"etcd still counts this host as a member: {error.message}")
 
 
 async def _wait_until_drained(
@@ -185,7 +185,8 @@ async def _wait_until_drained(
         raise DeadlineExceeded(
             f"after {timeout_s:g} s the node still has {last_text or 'tasks'}; it stays drained",
             hint=(
-                f"`dray explain SERVICE` says why; run the command again to keep waiting; {_FORCE_HINT}"
+                "`dray explain SERVICE` says why; run the command again to keep waiting; "
+                f"{_FORCE_HINT}"
             ),
         ) from None
 

@@ -79,7 +79,7 @@ def read_legacy_scheduler(layout: Layout) -> SchedulerSettings:
     variables = unit_variables(layout.settings / "scheduler.env")
     if not variables and not layout.scheduler_settings.is_file():
         raise FailedPrecondition(
-            "there is no scheduler on this machine", hint="run it on one that has a scheduler"
+            "there is no scheduler on this host", hint="run it on a host that has a scheduler"
         )
     from dray.scheduler.settings import SchedulerSettings
 
@@ -103,9 +103,9 @@ def check_can_migrate(
         scheduler.host for scheduler in legacy_node.schedulers
     }:
         raise FailedPrecondition(
-            f"this machine belongs to a cluster, and {host.host} is not one of its schedulers",
+            f"this host belongs to a cluster, and {host.host} is not one of its schedulers",
             hint=(
-                "use the address by which this machine knows the scheduler, or leave the "
+                "use the address by which this host knows the scheduler, or leave the "
                 "cluster first: dray leave"
             ),
         )

@@ -105,7 +105,7 @@ class Readdressing:
         address = await steps.address(local.place)
         is_manager = await asyncio.to_thread(layout.store_settings.exists)
         if is_alone and not is_manager:
-            raise FailedPrecondition("this machine is not a manager: leave out --alone")
+            raise FailedPrecondition("this node is not a manager: omit --alone")
         await steps.check(
             local.place, address, is_manager=is_manager, ranges=local.ranges, is_new=False
         )
@@ -124,7 +124,7 @@ class Readdressing:
             await steps.start_scheduler("readdress", address, tls)
         elif not managers:
             raise FailedPrecondition(
-                f"no manager answers at its old address: {', '.join(map(str, local.schedulers))}",
+                f"no manager responds at its old address: {', '.join(map(str, local.schedulers))}",
                 hint="give the current address of one: dray readdress ADDRESS",
             )
         await steps.start_node("readdress", local.place, address, scheduler_addresses)
@@ -151,7 +151,7 @@ class Readdressing:
         if not address:
             raise FailedPrecondition(
                 "this host is not a manager with a managed etcd",
-                hint="run it on a manager that is left; if there is none: `dray restore FILE`",
+                hint="run it on a surviving manager; if there is none: `dray restore FILE`",
             )
         if not await asyncio.to_thread(_is_here, address):
             raise FailedPrecondition(
@@ -163,7 +163,7 @@ class Readdressing:
         """Read the local node's identity and settings."""
         layout = self._layout
         if not layout.node_settings.is_file():
-            raise FailedPrecondition("this machine is not in a cluster", hint="dray join")
+            raise FailedPrecondition("this host is not in a cluster", hint="dray join")
         from dray.node.settings import NodeSettings
 
         settings = NodeSettings.load(
@@ -177,9 +177,7 @@ class Readdressing:
             )
         config = Disk(settings.data_dir).read_config()
         if config is None:
-            raise FailedPrecondition(
-                "this machine has not joined its cluster yet", hint="dray join"
-            )
+            raise FailedPrecondition("this host has not joined its cluster yet", hint="dray join")
         cluster = config.cluster
         return _LocalNode(
             config.record.node_id,
@@ -203,15 +201,15 @@ class Readdressing:
             )
         if _is_here(host.host):
             raise FailedPrecondition(
-                f"{host.host} is this machine: give the address of another manager"
+                f"{host.host} is this host: give the address of another manager"
             )
         match await asyncio.to_thread(probe_scheduler, host, tls):
             case ProbeResult.OTHERS:
-                raise FailedPrecondition(f"{host} belongs to another cluster than this machine")
+                raise FailedPrecondition(f"{host} belongs to a different cluster than this node")
             case ProbeResult.REFUSES:
                 raise FailedPrecondition(
-                    f"{host} does not accept this machine's certificate: it has expired, or the "
-                    "machine was removed",
+                    f"{host} does not accept this node's certificate: it has expired, or the "
+                    "node was removed",
                     hint=f"`dray join {host.host}`, with a token, gets a new one",
                 )
             case ProbeResult.OURS:

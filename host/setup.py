@@ -172,7 +172,7 @@ class Setup:
                     missing = [node for node in nodes if node.condition is not NodeCondition.READY]
                     if len(nodes) - len(missing) != ready_count:
                         ready_count = len(nodes) - len(missing)
-                        self._steps.say(f"{ready_count} of {len(nodes)} machines have certificates")
+                        self._steps.say(f"{ready_count} of {len(nodes)} nodes have certificates")
                     if not missing or clock.monotonic_s() - started_s > REJOIN_TIMEOUT_S:
                         return tuple(sorted(node.record.name for node in missing))
                 await clock.sleep(1.0)
@@ -281,7 +281,7 @@ class Setup:
             )
         if has_keys and not is_manager:
             self._steps.say(
-                "this machine becomes a worker, although the token is for managers: add "
+                "this host becomes a worker, although the token is for managers: add "
                 "--manager to make it one"
             )
 
@@ -298,7 +298,7 @@ class Setup:
             if not cluster_id:
                 raise
             raise FailedPrecondition(
-                "this machine belongs to a cluster already, and this token is not for returning "
+                "this host belongs to a cluster already, and this token is not for returning "
                 f"to it: {error.message}",
                 hint="to return, use a token of its own cluster (`dray token`); to join another "
                 "cluster, run `dray leave` first",
@@ -324,7 +324,7 @@ class Setup:
                 await self._steps.services.restart("scheduler")
             return False
         self._steps.say(
-            "etcd on this machine is no longer a member of the cluster, and joins as a new one"
+            "etcd on this host is no longer a member of the cluster, and joins as a new one"
         )
         await self._steps.services.stop("scheduler")
         await self._steps.services.stop("etcd")

@@ -88,8 +88,7 @@ class SetupSteps:
         address = options.address or await asyncio.to_thread(default_address, self.layout.root)
         if not address:
             raise FailedPrecondition(
-                "this machine has several addresses, and it is not clear which one the others "
-                "reach",
+                "this host has several addresses, and it is unclear which one other nodes reach",
                 hint="choose one: --advertise ADDRESS",
             )
         return address
@@ -360,7 +359,7 @@ class SetupSteps:
             failure = await self.services.failure(name)
             down_since_s = (down_since_s or now_s) if failure else None
             if down_since_s is not None and now_s - down_since_s > DAEMON_DOWN_TIMEOUT_S:
-                raise FailedPrecondition(f"{name} does not run; its last output:\n{failure}")
+                raise FailedPrecondition(f"{name} is not running; its last output:\n{failure}")
             if now_s - started_s > READY_TIMEOUT_S:
                 suffix = f": {reason}" if reason else ""
                 raise FailedPrecondition(

@@ -110,7 +110,7 @@ class DevCluster:
         """Check the prerequisites, create the directories and take the lock."""
         if shutil.which("etcd") is None:
             raise FailedPrecondition(
-                "there is no etcd on this machine's PATH",
+                "there is no etcd on this host's PATH",
                 hint="install it: apt install etcd-server",
             )
         socket = Path(self._settings.docker_host.removeprefix("unix://"))
@@ -133,7 +133,7 @@ class DevCluster:
                 await asyncio.sleep(POLL_INTERVAL_S)
             else:
                 raise FailedPrecondition(
-                    f"port {port} of this machine is in use", hint="is another `dray dev` running?"
+                    f"port {port} of this host is in use", hint="is another `dray dev` running?"
                 )
 
     async def _run_dray_init(self, supervisor: ProcessSupervisor) -> None:
@@ -241,7 +241,7 @@ def _lock_data_directory(data: Path) -> int:
     lock = take_lock(data / "lock")
     if lock is None:
         raise FailedPrecondition(
-            f"another `dray dev` uses {data}", hint="stop it: a machine can run one"
+            f"another `dray dev` uses {data}", hint="stop it: only one can run on a host"
         )
     return lock
 

@@ -250,19 +250,19 @@ class DaemonSettings(BaseSettings):
     )
     log_format: LogFormat = Field(
         LogFormat.AUTO,
-        description="json, pretty (for people), or auto: pretty on a terminal, otherwise json.",
+        description="json, pretty (human-readable), or auto: pretty on a terminal, otherwise json.",
     )
     tls_cert: FilePath | None = Field(
         None, description="Certificate of this daemon (PEM), together with tls_key and tls_ca."
     )
     tls_key: FilePath | None = Field(None, description="Private key of tls_cert (PEM).")
     tls_ca: FilePath | None = Field(
-        None, description="Authority that must have signed the other side's certificate (PEM)."
+        None, description="CA that must have signed the peer's certificate (PEM)."
     )
     insecure: bool = Field(
         False,
         description=(
-            "Allow gRPC without TLS on other addresses than loopback. Danger: everybody who can "
+            "Allow gRPC without TLS on non-loopback addresses. Danger: anyone who can "
             "reach the port controls the cluster. Only for networks that you trust."
         ),
     )
@@ -272,7 +272,7 @@ class DaemonSettings(BaseSettings):
         fields = ("tls_cert", "tls_key", "tls_ca")
         given = [getattr(self, field) is not None for field in fields]
         if any(given) and not all(given):
-            raise relation_error(fields, "TLS needs certificate, key and authority, all three")
+            raise relation_error(fields, "TLS needs all three: certificate, key and CA")
         return self
 
     @property
@@ -495,7 +495,8 @@ def _describe_problem(
         return f"{field} is not set: give {settings.flag_of(field)}, {settings.variable_of(field)}"
     is_hidden = _is_secret(settings.model_fields[field])
     value = _REDACTED_TEXT if is_hidden else _truncate(repr(given))
-    return f"{field}: {_describe_violation(field, detail)} ({value} from {sources.get(field, 'default')})"
+    violation = _describe_violation(field, detail)
+    return f"{field}: {violation} ({value} from {sources.get(field, 'default')})"
 
 
 def _describe_violation(field: str, detail: ErrorDetails) -> str:

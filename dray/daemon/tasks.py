@@ -271,7 +271,7 @@ async def run_until_signal(
                 task, next_signal, grace_s if callable(grace_s) else lambda: grace_s
             )
             if not task.done():
-                raise InternalError("did not stop cleanly", hint="the process ends anyway")
+                raise InternalError("did not stop cleanly", hint="the process exits anyway")
             with contextlib.suppress(asyncio.CancelledError):
                 await task
             return stop

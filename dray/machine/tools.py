@@ -54,7 +54,7 @@ def run_tool(*argv: str, text: str = "") -> str:
             hint=f"install the package {PACKAGES.get(argv[0], argv[0])}",
         ) from error
     except subprocess.TimeoutExpired as error:
-        raise DeadlineExceeded(f"{argv[0]} did not end within {TOOL_TIMEOUT_S:g} s") from error
+        raise DeadlineExceeded(f"{argv[0]} timed out after {TOOL_TIMEOUT_S:g} s") from error
     if result.returncode:
         output = " ".join((result.stderr or result.stdout).split())[:OUTPUT_CHARACTERS_MAX]
         raise CommandFailed(f"{' '.join(argv)}: {output or f'exit status {result.returncode}'}")

@@ -31,7 +31,7 @@ def check_network(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
     for tool, ports in facts.closed.items():
         if ports:
             yield Finding(
-                f"{tool} is active, and the cluster's other machines must reach these ports",
+                f"{tool} is active, and the cluster's other nodes must reach these ports",
                 open_ports_command(ports, (tool,)),
                 is_fatal=False,
             )
@@ -51,8 +51,8 @@ def _check_ports(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
 def _check_advertise_address(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
     if not plan.advertise:
         yield Finding(
-            "this machine has no default route, so its address is unknown: give the one "
-            "that the other machines reach, with --advertise"
+            "this host has no default route, so its address is unknown: use --advertise to set "
+            "one that other nodes can reach"
         )
         return
     try:
@@ -66,15 +66,15 @@ def _check_advertise_address(facts: HostFacts, plan: SetupPlan) -> Iterator[Find
         if not ipaddress.ip_address(candidate).is_loopback
     ]
     if address.version != 4:
-        yield Finding(f"the address {address} is IPv6; machines are connected over IPv4")
+        yield Finding(f"the address {address} is IPv6; nodes are connected over IPv4")
     elif address.is_loopback:
         yield Finding(
-            f"{address} can only be reached from this machine itself, so no other one could join",
+            f"{address} can only be reached from this host itself, so no other node could join",
             is_fatal=not plan.is_new_cluster,
         )
     elif usable and str(address) not in usable:
         yield Finding(
-            f"{address} is not an address of this machine: choose one of its own with "
+            f"{address} is not an address of this host: choose one of its own with "
             f"--advertise ({', '.join(usable[:_ITEMS_PER_MESSAGE_MAX])})"
         )
 
@@ -90,7 +90,7 @@ def _check_cidr_overlaps(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]
     if not conflicting:
         return
     text = "; ".join(
-        f"this machine uses a part of the cluster's range {cidr} for {reasons[cidr]}"
+        f"this host uses a part of the cluster's range {cidr} for {reasons[cidr]}"
         for cidr in conflicting
     )
     if not plan.is_new_cluster:

@@ -43,7 +43,7 @@ def check_requirements(facts: HostFacts, plan: SetupPlan) -> tuple[Finding, ...]
 def _check_membership_and_root(facts: HostFacts, plan: SetupPlan) -> Iterator[Finding]:
     if facts.cluster_files and not plan.is_resumed:
         yield Finding(
-            f"this machine belongs to a cluster already ({facts.cluster_files[0]} is there)",
+            f"this host belongs to a cluster already ({facts.cluster_files[0]} exists)",
             "dray leave",
         )
     if not facts.is_root:
@@ -104,11 +104,11 @@ def _check_engine(facts: HostFacts) -> Iterator[Finding]:
             yield Finding(engine.problem)
         case EngineState.ANSWERS:
             if "BuildahVersion" in engine.info:
-                yield Finding("Podman answers instead of the Docker Engine, which dray needs")
+                yield Finding("Podman responds instead of the Docker Engine, which dray needs")
             elif "name=rootless" in str(engine.info.get("SecurityOptions")):
                 yield Finding(
-                    "the Docker Engine runs rootless, and cannot connect machines: install the "
-                    "usual one"
+                    "the Docker Engine runs rootless, and cannot connect nodes: install the "
+                    "rootful engine"
                 )
             for text, repair in engine.later:
                 yield Finding(text, repair, is_fatal=False)
@@ -118,7 +118,7 @@ def _check_kernel(facts: HostFacts) -> Iterator[Finding]:
     kernel = facts.kernel
     if kernel.refusal:
         yield Finding(
-            "root cannot set up networks on this machine, as in an unprivileged container: "
+            "root cannot set up networks on this host, as in an unprivileged container: "
             f"{kernel.refusal}"
         )
     if not kernel.lacks:
@@ -151,7 +151,7 @@ def _check_free_disk_space(facts: HostFacts, plan: SetupPlan) -> Iterator[Findin
 def _check_clock_sync(facts: HostFacts) -> Iterator[Finding]:
     if facts.is_clock_synchronized is not False:
         return
-    text = "the clock is not synchronised; certificates fail when the clocks of machines disagree"
+    text = "the clock is not synchronised; certificates fail when the clocks of nodes disagree"
     if facts.services is InitSystem.OTHER:  # probably a container, whose host sets the clock
         yield Finding(text, is_fatal=False)
     elif facts.has_time_service:

@@ -88,7 +88,7 @@ class _AddressChange:
         if managers and await self._has_quorum(managers):
             if is_alone:
                 raise FailedPrecondition(
-                    f"the cluster already runs at {', '.join(managers)}, so this machine must not "
+                    f"the cluster already runs at {', '.join(managers)}, so this node must not "
                     "continue alone",
                     hint="to follow it: `dray readdress`, without --alone",
                 )
@@ -105,7 +105,7 @@ class _AddressChange:
             _check_alone(others, running, managers, is_alone=is_alone)
             if not await asyncio.to_thread(confirm, ", ".join(others)):
                 raise FailedPrecondition(
-                    "this machine waits for another manager",
+                    "this node is waiting for another manager",
                     hint=(
                         "give the current address of the manager that continued alone: dray "
                         "readdress ADDRESS"
@@ -226,7 +226,7 @@ def _stored_members(layout: Layout, address: str) -> dict[str, Sequence[str]]:
             str(member["name"]): tuple(member["peerURLs"]) for member in members if "name" in member
         }
     except (OSError, http.client.HTTPException, ValueError, KeyError, TypeError) as error:
-        raise Unavailable(f"etcd does not answer: {error}") from error
+        raise Unavailable(f"etcd is not responding: {error}") from error
     finally:
         connection.close()
 
@@ -237,7 +237,7 @@ def _check_alone(
     """Refuse to continue without the others, unless `--alone` is given and none of them runs."""
     if running:
         raise FailedPrecondition(
-            f"too few managers answer, but etcd still runs on {', '.join(running)}",
+            f"too few managers respond, but etcd still runs on {', '.join(running)}",
             hint="if the cluster runs there, follow it: `dray readdress ADDRESS`. Otherwise stop "
             "etcd there first: only one manager may continue alone",
         )
@@ -248,7 +248,7 @@ def _check_alone(
         )
     if not is_alone:
         raise FailedPrecondition(
-            f"no other manager answers at its old address: {', '.join(others)}",
+            f"no other manager responds at its old address: {', '.join(others)}",
             hint="give the current address of one: `dray readdress ADDRESS`. If all managers "
             "have new addresses, first run `dray readdress --alone` on one of them, and "
             "only one",

@@ -105,7 +105,7 @@ def _build_manifest(layout: Layout, now_unix_s: float) -> bytes:
     except OSError as error:
         raise FailedPrecondition(
             f"cannot read {error.filename}: {error.strerror}",
-            hint="run it as root on a manager; back up an etcd of your own with `etcdctl "
+            hint="run it as root on a manager; back up an external etcd with `etcdctl "
             "snapshot save`",
         ) from error
     encoded = {name: base64.b64encode(key).decode() for name, key in keys.items()}

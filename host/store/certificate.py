@@ -125,7 +125,7 @@ def renew_store_certificate(layout: Layout, now_unix_s: float) -> bool:
         address = str(names.get_values_for_type(x509.IPAddress)[0])
     except (OSError, ValueError, x509.ExtensionNotFound, IndexError) as error:
         raise FailedPrecondition(
-            f"{layout.store_identity.cert} is not a certificate of this machine's etcd"
+            f"{layout.store_identity.cert} is not a certificate of this host's etcd"
         ) from error
     is_authority_due = _is_renewal_due(ca_bundle.authority.pem, CA_VALIDITY_S, now_unix_s)
     if is_authority_due:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 __all__ = ["LocalEtcdMember", "local_etcd_member"]
 
 _LAST_MANAGER_MESSAGE: Final = (
-    "this machine is the cluster's only manager: without it, the cluster ends"
+    "this node is the cluster's only manager: leaving destroys the cluster"
 )
 
 
@@ -51,7 +51,7 @@ class LocalEtcdMember:
         try:
             members = await self._members((*self._other_manager_addresses, self._address))
         except DrayError as error:
-            return f"cannot tell whether the cluster can run without this machine: {error.message}"
+            return f"cannot tell whether the cluster can run without this node: {error.message}"
         if all(member.name != self._name for member in members):
             return ""
         others = [
@@ -69,7 +69,7 @@ class LocalEtcdMember:
             for address, is_responding in zip(others, responding, strict=True)
             if not is_responding
         ]
-        return f"the cluster needs this machine while others are offline: {', '.join(offline)}"
+        return f"the cluster needs this node while others are offline: {', '.join(offline)}"
 
     async def leave(self) -> None:
         """Remove the member; it may be removed already.
@@ -118,5 +118,5 @@ def local_etcd_member(layout: Layout, managers: Iterable[str]) -> LocalEtcdMembe
         return None
     name, address = read_member_identity(layout)
     if not name:
-        raise FailedPrecondition(f"{file} does not tell which member of etcd this machine is")
+        raise FailedPrecondition(f"{file} does not name this host's etcd member")
     return LocalEtcdMember(name, address, layout.store_identity.read(), managers)

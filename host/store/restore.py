@@ -132,8 +132,8 @@ def _check_etcd_stopped(layout: Layout) -> None:
         fcntl.flock(database, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         raise FailedPrecondition(
-            "etcd is running on this machine",
-            hint="stop the schedulers and etcd on all machines first",
+            "etcd is running on this host",
+            hint="stop the schedulers and etcd on all hosts first",
         ) from None
     finally:
         os.close(database)
@@ -189,7 +189,7 @@ def restore_data(
     program = shutil.which("etcdutl") or shutil.which("etcdctl")
     if program is None:
         raise FailedPrecondition(
-            "neither etcdutl nor etcdctl is installed on this machine",
+            "neither etcdutl nor etcdctl is installed on this host",
             hint="install it: apt install etcd-client",
         )
     url = peer_url(address)
@@ -210,5 +210,5 @@ def restore_data(
     if result.returncode:
         output = (result.stderr.strip() or result.stdout.strip()).splitlines()
         raise FailedPrecondition(
-            f"{Path(program).name} failed: {output[-1] if output else 'silently'}"
+            f"{Path(program).name} failed: {output[-1] if output else 'no output'}"
         )

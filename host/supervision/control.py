@@ -82,5 +82,5 @@ async def ask(path: Path, request_text: str) -> str | None:
         except (ConnectionError, TimeoutError):
             response = b""
     if not response.startswith(_RESPONSE_PREFIX):
-        raise Unavailable(f"`dray daemon` has not answered to {request_text!r}")
+        raise Unavailable(f"`dray daemon` did not respond to {request_text!r}")
     return response.removeprefix(_RESPONSE_PREFIX).decode(errors="replace")

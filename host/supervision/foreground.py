@@ -18,7 +18,7 @@ from dray.host.supervision.supervisor import ProcessSupervisor
 
 __all__ = ["run_daemons"]
 
-NOT_IN_CLUSTER_MESSAGE: Final = "this machine is not in a cluster yet: `dray init` or `dray join`"
+NOT_IN_CLUSTER_MESSAGE: Final = "this host is not in a cluster yet: `dray init` or `dray join`"
 
 
 async def run_daemons(layout: Layout, report: Callable[[str], None]) -> None:
@@ -65,7 +65,7 @@ def _acquire_supervisor_lock(layout: Layout) -> int:
     """Check that nothing else manages the daemons; take the lock and return its descriptor."""
     if has_systemd(layout):
         raise FailedPrecondition(
-            "systemd runs the daemons of this machine", hint="systemctl status 'dray-*'"
+            "systemd runs the daemons of this host", hint="systemctl status 'dray-*'"
         )
     try:
         layout.logs.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -75,5 +75,5 @@ def _acquire_supervisor_lock(layout: Layout) -> int:
             f"{error.filename}: {error.strerror}", hint="run it as root"
         ) from None
     if lock is None:
-        raise FailedPrecondition("another `dray daemon` already runs the daemons of this machine")
+        raise FailedPrecondition("another `dray daemon` already runs the daemons of this host")
     return lock

@@ -72,7 +72,7 @@ async def _call(*command: str) -> tuple[int, str]:
     except TimeoutError:
         process.kill()
         await process.wait()
-        return -1, f"no answer within {COMMAND_TIMEOUT_S:.0f} s"
+        return -1, f"timed out after {COMMAND_TIMEOUT_S:.0f} s"
     return process.returncode or 0, output.decode(errors="replace").strip()
 
 
@@ -96,8 +96,8 @@ class Systemd:
             has_custom_api_unit, self._unit_directory
         ):
             raise FailedPrecondition(
-                f"{self._unit_directory / _service_unit_name(name)} is not dray's own and is kept, so this machine "
-                "does not serve the Docker API of its cluster",
+                f"{self._unit_directory / _service_unit_name(name)} was not written by dray and "
+                "is kept, so this node does not serve the Docker API of its cluster",
                 hint=f"rename yours, and run `{sys.executable} -P -m dray.cli.machine.packaged "
                 "complete`",
             )
@@ -151,7 +151,7 @@ class Systemd:
             _, lines = await self._call("journalctl", *options, selector)
             if lines:
                 return lines
-        return f"{_service_unit_name(name)} does not run, and has no output"
+        return f"{_service_unit_name(name)} is not running, and its log is empty"
 
     def _list_unit_names(self, name: str) -> tuple[str, ...]:
         """Return a daemon's units; the first is what starts with the host."""
@@ -162,7 +162,7 @@ class Systemd:
         program = shutil.which(daemon.command[0])
         if program is None:
             raise FailedPrecondition(
-                f"there is no {daemon.command[0]} on this machine's PATH",
+                f"there is no {daemon.command[0]} on this host's PATH",
                 hint="install it: apt install etcd-server",
             )
         self._unit_directory.mkdir(parents=True, exist_ok=True)
@@ -216,9 +216,7 @@ class ForegroundServices:
     async def failure(self, name: str) -> str:
         """Return the end of a daemon's log; an empty text if it runs."""
         response = await ask(self._socket, f"failure {name}")
-        return (
-            "nothing starts it on this machine: run `dray daemon`" if response is None else response
-        )
+        return "nothing starts it on this host: run `dray daemon`" if response is None else response
 
     async def _supervisor_knows_daemon(self, name: str) -> bool:
         return name in _DAEMONS_OF_ALL_RELEASES or bool(await ask(self._socket, f"has {name}"))

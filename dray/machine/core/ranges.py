@@ -66,7 +66,7 @@ def range_conflicts(
             if peer_ip in network
         ]
     conflicts += [
-        f"the machine's own route {route.destination} (interface {route.device}) "
+        f"the host's own route {route.destination} (interface {route.device}) "
         f"overlaps with the cluster's range {cidr}: remove it, or create the cluster "
         "with another range (dray init --range)"
         for route, cidr in collisions(ranges, routes, own_devices=own_devices)
@@ -104,7 +104,7 @@ def static_conflicts(addresses: Iterable[str], routes: Iterable[HostRoute]) -> t
         if route.device and route.is_on_link and route.destination != "default"
     ]
     return tuple(
-        f"the address {address} of the service is within the machine's own route "
+        f"the address {address} of the service is within the host's own route "
         f"{route.destination} (interface {route.device}): use another ipv4_address"
         for address in addresses
         for network, route in on_link_routes

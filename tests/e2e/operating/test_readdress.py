@@ -34,7 +34,7 @@ def test_all_machines_get_new_addresses(lab_factory: LabFactory) -> None:
         assert "must not continue alone" in made.dray(first, "readdress", "--alone", check=False)
 
         lab.move()
-        assert "no manager answers" in made.dray(third, "readdress", check=False)
+        assert "no manager responds" in made.dray(third, "readdress", check=False)
         told = made.dray(first, "readdress", "--alone")
         assert f"on every other machine: dray readdress {first.address}" in told
         for host in (second, third):

@@ -301,7 +301,7 @@ def test_an_address_of_the_machines_neighbours_is_none_for_a_service(cluster: Cl
     )
     outcome = node.ask("attach", cluster.task("sql", 3), template, cluster.parts(), ())
     assert isinstance(outcome, AttachRefused)
-    assert f"{cluster.lab.switch_address} of the service is within the machine's" in outcome.message
+    assert f"{cluster.lab.switch_address} of the service is within the host's" in outcome.message
 
 
 def test_published_ports_are_open_to_all_containers(cluster: Cluster) -> None:

@@ -103,7 +103,7 @@ def test_a_backup_brings_the_cluster_back(
         address=manager.address,
         now_unix_s=NOW_S,
     )
-    with pytest.raises(FailedPrecondition, match="etcd is running on this machine"):
+    with pytest.raises(FailedPrecondition, match="etcd is running on this host"):
         bring_back()
     manager.kill()
     manager.layout.secrets_key.unlink()
@@ -202,7 +202,7 @@ def test_the_commands_save_and_restore(
     (file,) = folder.iterdir()
 
     assert main(["restore", str(file), *flags]) == 1
-    assert "etcd is running on this machine" in capsys.readouterr().err
+    assert "etcd is running on this host" in capsys.readouterr().err
     manager.kill()
     settings = manager.layout.store_settings
     assert main(["restore", str(file), *flags]) == 0

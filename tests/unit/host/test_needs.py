@@ -107,8 +107,7 @@ SINGLE_PROBLEMS = [
     (replace(MACHINE, is_root=False), "problem  this needs root"),
     (
         replace(MACHINE, cluster_files=("/etc/dray/node.toml",)),
-        "problem  this machine belongs to a cluster already (/etc/dray/node.toml is there): "
-        "dray leave",
+        "problem  this host belongs to a cluster already (/etc/dray/node.toml exists): dray leave",
     ),
     (replace(MACHINE, etcd_version="3.3.25"), "problem  etcd 3.3.25 is too old"),
     (
@@ -130,7 +129,7 @@ SINGLE_PROBLEMS = [
     ),
     (
         replace(MACHINE, engine=EngineFacts(EngineState.ANSWERS, info={"BuildahVersion": "1"})),
-        "problem  Podman answers instead of the Docker Engine",
+        "problem  Podman responds instead of the Docker Engine",
     ),
     (
         replace(
@@ -145,7 +144,7 @@ SINGLE_PROBLEMS = [
     ),
     (
         replace(MACHINE, kernel=KernelFacts("6.1", refusal="Operation not permitted")),
-        "problem  root cannot set up networks on this machine, as in an unprivileged "
+        "problem  root cannot set up networks on this host, as in an unprivileged "
         "container: Operation",
     ),
     (
@@ -162,7 +161,7 @@ SINGLE_PROBLEMS = [
     (
         replace(MACHINE, is_clock_synchronized=False, has_time_service=True),
         "warning  the clock is not synchronised; certificates fail when the clocks of "
-        "machines disagree: timedatectl set-ntp true",
+        "nodes disagree: timedatectl set-ntp true",
     ),
 ]
 

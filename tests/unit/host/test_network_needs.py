@@ -11,7 +11,7 @@ from dray.host.core.host_facts import HostFacts, SetupPlan
 from dray.host.core.network_requirements import check_network, free_range
 from dray.machine.core.ranges import HostRoute
 
-USES = "this machine uses a part of the cluster's range"
+USES = "this host uses a part of the cluster's range"
 RANGES = ("10.192.0.0/11", "10.224.0.0/16")
 PLAN = SetupPlan("192.0.2.1", ranges=RANGES, own_interfaces=frozenset({"dray0"}))
 MACHINE = HostFacts(addresses=("10.0.0.5", "127.0.0.1", "192.0.2.1"))
@@ -30,8 +30,8 @@ def only(machine: HostFacts, plan: SetupPlan) -> Finding:
         ("n1", "--advertise n1: not an IP address", True),
         ("fd00::1", "is IPv6", True),
         ("198.51.100.7", "choose one of its own with --advertise (10.0.0.5, 192.0.2.1)", True),
-        ("224.0.0.1", "224.0.0.1 is not an address of this machine", True),
-        ("127.0.0.1", "127.0.0.1 can only be reached from this machine itself", False),
+        ("224.0.0.1", "224.0.0.1 is not an address of this host", True),
+        ("127.0.0.1", "127.0.0.1 can only be reached from this host itself", False),
     ],
 )
 def test_addresses(address: str, text: str, is_fatal: bool) -> None:

@@ -20,7 +20,7 @@ OWN_ETCD = 'scheduler = ["192.0.2.1:7400"]\nname = "n1"\nadvertise = "192.0.2.1"
 
 @pytest.mark.parametrize(
     ("settings", "said"),
-    [("", "this machine is not in a cluster"), (OWN_ETCD, "was not created by `dray init`")],
+    [("", "this host is not in a cluster"), (OWN_ETCD, "was not created by `dray init`")],
     ids=["none", "one with an etcd of its own"],
 )
 def test_only_a_machine_of_dray_init_is_moved(tmp_path: Path, settings: str, said: str) -> None:
@@ -41,7 +41,7 @@ def test_a_manager_goes_on_alone_only_if_it_was_told_and_none_runs() -> None:
     with pytest.raises(FailedPrecondition, match="still runs on n3"):
         _check_alone(["n2", "n3"], ["n3"], [], is_alone=True)
     with pytest.raises(
-        FailedPrecondition, match="no other manager answers at its old address: n2, n3"
+        FailedPrecondition, match="no other manager responds at its old address: n2, n3"
     ):
         _check_alone(["n2", "n3"], [], [], is_alone=False)
     with pytest.raises(FailedPrecondition, match=r"not accept changes yet at 192\.0\.2\.7"):

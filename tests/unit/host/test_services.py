@@ -96,7 +96,9 @@ async def test_a_unit_that_somebody_has_written_stays(
     await asyncio.to_thread(file.parent.mkdir, parents=True)
     await asyncio.to_thread(file.write_text, text)
     services = Systemd(layout, calls.call)
-    with pytest.raises(FailedPrecondition, match=r"dray-docker-api\.service is not dray's own"):
+    with pytest.raises(
+        FailedPrecondition, match=r"dray-docker-api\.service was not written by dray"
+    ):
         await services.start("docker-api")
     await services.stop("docker-api")
     assert calls.made == []

@@ -113,7 +113,7 @@ def test_a_certificate_holds_for_every_address_of_its_machine(layout):
 
 def test_a_certificate_is_renewed_when_a_third_is_left(layout):
     """Its key stays; the authority is renewed likewise, and stays the same one for everybody."""
-    with pytest.raises(FailedPrecondition, match="not a certificate of this machine's etcd"):
+    with pytest.raises(FailedPrecondition, match="not a certificate of this host's etcd"):
         renew_store_certificate(layout, NOW_S)
     issue_store_certificate(layout, read_store_authority(layout), ADDRESS, NOW_S)
     key, ca = layout.store_identity.key.read_bytes(), layout.store_identity.ca.read_bytes()

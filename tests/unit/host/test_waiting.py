@@ -63,7 +63,7 @@ def test_a_slow_scheduler_ends_no_dray_secure(
     authority = Authority.new(0.0).key.public_key()
     made = setup.CreatedCluster(CLUSTER_ID, "192.0.2.1", Tls(b"", b"", b""), authority)
     assert asyncio.run(own.wait_for_rejoined_nodes(made)) == ()
-    assert said == ["1 of 1 machines have certificates"]
+    assert said == ["1 of 1 nodes have certificates"]
 
 
 def test_an_etcd_server_that_has_not_started_has_no_name(

@@ -36,8 +36,8 @@ def test_a_change_copies_one_part() -> None:
     before = shards.view()
     shards.put(task_id(5), (0,))
     after = shards.view()
-    shared = sum(a is b for a, b in zip(before._parts, after._parts, strict=True))
-    assert shared == len(before._parts) - 1
+    shared = sum(a is b for a, b in zip(before.parts, after.parts, strict=True))
+    assert shared == len(before.parts) - 1
 
 
 def test_views_know_what_was_written_between_them() -> None:
