@@ -45,15 +45,15 @@ __all__ = ["Finding", "default_address", "report", "run_preflight_checks"]
 ENGINE_TIMEOUT_S: Final = 5.0
 _NODE_PORTS: Final = (f"{GOSSIP_PORT}/tcp", f"{GOSSIP_PORT}/udp", f"{TUNNEL_PORT}/udp")
 _MANAGER_PORTS: Final = (f"{API_PORT}/tcp", f"{STORE_PORT}/tcp", f"{PEER_PORT}/tcp")
-_LINK_TYPES: Final = {
+_IP_LINK_ARGS_BY_FEATURE: Final = {
     "bridges": "type bridge",
     "veth": "type veth",
     "VXLAN": f"type vxlan id 1 dstport {TUNNEL_PORT}",
 }
 _SIOCGIFADDR: Final = 0x8915
-_TIMEX_LONGS: Final = 64  # more than the kernel's struct timex has
-_MAXERROR_INDEX: Final = 3  # the field maxerror, in microseconds
-_UNSYNCHRONISED_US: Final = 16_000_000  # the same threshold as systemd's
+_TIMEX_BUFFER_LONGS: Final = 64  # more than the kernel's struct timex has
+_TIMEX_MAXERROR_INDEX: Final = 3  # the field maxerror, in microseconds
+_SYNCED_CLOCK_ERROR_MAX_US: Final = 16_000_000  # the same threshold as systemd's
 
 
 async def run_preflight_checks(
@@ -96,7 +96,7 @@ async def run_preflight_checks(
 
 def default_address(root: Path = Path("/")) -> str:
     """Return the IPv4 address of the host's outward interface; empty if that is ambiguous."""
-    device = proc.default_interface(_routes(root))
+    device = proc.default_interface(_read_routes(root))
     if device:
         with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
             request = struct.pack("256s", device.encode()[:15])
@@ -112,10 +112,10 @@ def _inspect_host(
     programs = frozenset(_installed_programs((*plan.programs, "dockerd")))
     if not (root / "lib/modules").is_dir():
         programs |= {"modprobe"}  # this kernel has everything built in
-    holders, own_ports = _port_owners(root, plan)
+    holders, own_ports = _find_port_owners(root, plan)
     return HostFacts(
         is_root=is_root,
-        os_ids=_os_ids(root),
+        os_ids=_read_os_release_ids(root),
         services=_detect_init_system(root),
         programs=programs,
         etcd_version=_etcd_version() if "etcd" in programs & {*plan.programs} else "",
@@ -125,19 +125,19 @@ def _inspect_host(
         kernel=_probe_kernel(root, programs) if is_root else KernelFacts(),
         holders=holders,
         own_ports=own_ports,
-        addresses=proc.local_addresses(_read_text(root / "proc/net/fib_trie")),
-        routes=_routes(root),
+        addresses=proc.local_addresses(_read_text_or_empty(root / "proc/net/fib_trie")),
+        routes=_read_routes(root),
         free_bytes=_free_bytes(layout.data),
         is_clock_synchronized=_is_clock_right(),
         has_time_service=any((root / "usr/lib/systemd/ntp-units.d").glob("*.list")),
-        closed=_firewalled_ports(plan.ports),
+        closed=_find_blocked_ports_by_firewall(plan.ports),
         cluster_files=tuple(
             str(file) for file in (layout.node_settings, layout.scheduler_settings) if file.exists()
         ),
     )
 
 
-def _read_text(file: Path) -> str:
+def _read_text_or_empty(file: Path) -> str:
     """Return a file's text; empty if it is missing or unreadable."""
     try:
         return file.read_text(errors="replace")
@@ -145,12 +145,14 @@ def _read_text(file: Path) -> str:
         return ""
 
 
-def _routes(root: Path) -> tuple[HostRoute, ...]:
-    return proc.routes(_read_text(root / "proc/net/route"))
+def _read_routes(root: Path) -> tuple[HostRoute, ...]:
+    return proc.routes(_read_text_or_empty(root / "proc/net/route"))
 
 
-def _os_ids(root: Path) -> tuple[str, ...]:
-    text = _read_text(root / "etc/os-release") or _read_text(root / "usr/lib/os-release")
+def _read_os_release_ids(root: Path) -> tuple[str, ...]:
+    text = _read_text_or_empty(root / "etc/os-release") or _read_text_or_empty(
+        root / "usr/lib/os-release"
+    )
     fields = dict(re.findall(r"""^(ID|ID_LIKE)=["']?([^"'\n]*)""", text, re.MULTILINE))
     return (*fields.get("ID", "").split(), *fields.get("ID_LIKE", "").split())
 
@@ -201,17 +203,19 @@ async def _inspect_engine(docker_host: str) -> EngineFacts:
         async with asyncio.timeout(ENGINE_TIMEOUT_S):
             info = await engine_info(docker_host, ENGINE_TIMEOUT_S)
     except (TimeoutError, DeadlineExceeded):
-        problem = f"the Docker Engine does not answer within {ENGINE_TIMEOUT_S:g} s"
+        problem = f"the Docker Engine did not respond within {ENGINE_TIMEOUT_S:g} s"
         return EngineFacts(EngineState.SILENT, problem)
     except Unavailable as error:
         return EngineFacts(EngineState.AWAY, error.message)
     except DrayError as error:
         return EngineFacts(EngineState.UNFIT, str(error))
     except (LookupError, TypeError, ValueError):
-        return EngineFacts(EngineState.UNFIT, f"what answers on {path} is not a Docker Engine")
-    keeps = await asyncio.to_thread(is_forwarding_persistent)
+        return EngineFacts(EngineState.UNFIT, f"the server on {path} is not a Docker Engine")
+    keeps_forwarding = await asyncio.to_thread(is_forwarding_persistent)
     # `live_restore` switches that on, and says so if it cannot.
-    restart_risks = restart_problems({**info, "LiveRestoreEnabled": True}, keeps_forwarding=keeps)
+    restart_risks = restart_problems(
+        {**info, "LiveRestoreEnabled": True}, keeps_forwarding=keeps_forwarding
+    )
     return EngineFacts(EngineState.ANSWERS, info=info, later=tuple(restart_risks))
 
 
@@ -220,18 +224,18 @@ def _probe_kernel(root: Path, programs: frozenset[str]) -> KernelFacts:
     release = os.uname().release
     modules = root / "lib/modules"
     is_replaced = modules.is_dir() and not (modules / release).exists()
-    if refusal := _try_in_namespace("true"):
+    if refusal := _try_in_network_namespace("true"):
         return KernelFacts(release, refusal=refusal)
     missing = []
     if "ip" in programs:
-        for what, kind in _LINK_TYPES.items():
-            if problem := _try_in_namespace("ip", "link", "add", "try", *kind.split()):
+        for what, kind in _IP_LINK_ARGS_BY_FEATURE.items():
+            if problem := _try_in_network_namespace("ip", "link", "add", "try", *kind.split()):
                 missing.append(f"{what} ({problem})")
     if "nft" in programs and (
-        problem := _try_in_namespace("nft", "-f", "-", text=_sample_nft_rules())
+        problem := _try_in_network_namespace("nft", "-f", "-", text=_build_probe_nft_rules())
     ):
         missing.append(f"what dray's nftables rules use ({problem})")
-    if "iptables" in programs and (problem := _try_in_namespace("iptables", "-S")):
+    if "iptables" in programs and (problem := _try_in_network_namespace("iptables", "-S")):
         missing.append(f"iptables' tables ({problem})")
     if not (root / "proc/sys/net/bridge/bridge-nf-call-iptables").exists():
         try:
@@ -241,7 +245,7 @@ def _probe_kernel(root: Path, programs: frozenset[str]) -> KernelFacts:
     return KernelFacts(release, tuple(missing), is_replaced=is_replaced)
 
 
-def _try_in_namespace(*argv: str, text: str = "") -> str:
+def _try_in_network_namespace(*argv: str, text: str = "") -> str:
     """Run a command in a new network namespace; return its error, or "" on success."""
     command = ("unshare", "--net", *argv)
     try:
@@ -251,7 +255,7 @@ def _try_in_namespace(*argv: str, text: str = "") -> str:
     return ""
 
 
-def _sample_nft_rules() -> str:
+def _build_probe_nft_rules() -> str:
     """Return nftables rules with every expression that the node uses."""
     lines = ruleset.base_table_commands(
         ruleset.Layout("10.192.0.0/23", "10.192.0.0/11", "10.224.0.0/16")
@@ -263,30 +267,34 @@ def _sample_nft_rules() -> str:
     return "\n".join(lines) + "\n"
 
 
-def _port_owners(root: Path, plan: SetupPlan) -> tuple[dict[str, str], frozenset[str]]:
+def _find_port_owners(root: Path, plan: SetupPlan) -> tuple[dict[str, str], frozenset[str]]:
     """Return the owner of each needed port that is in use, and the ports that dray holds."""
-    taken = {
+    ports_by_inode = {
         bound.inode: bound.port
         for protocol in ("tcp", "udp")
         for version in ("", "6")
-        for bound in proc.bound_ports(_read_text(root / f"proc/net/{protocol}{version}"), protocol)
+        for bound in proc.bound_ports(
+            _read_text_or_empty(root / f"proc/net/{protocol}{version}"), protocol
+        )
         if bound.port in plan.ports
     }
     if any((root / "sys/class/net" / name).exists() for name in plan.own_interfaces):
         # The kernel owns the tunnel's port, and the node adopts an existing tunnel.
-        taken = {inode: port for inode, port in taken.items() if port != f"{TUNNEL_PORT}/udp"}
-    holders, own_ports = dict.fromkeys(taken.values(), ""), set()
-    if taken:
-        for process, inode in _socket_owners(root, taken):
-            argv = _read_text(process / "cmdline").split("\0")[:-1]
-            name = proc.program_name(argv) or _read_text(process / "comm").strip()
-            holders[taken[inode]] = f"{name} (process {process.name})"
+        ports_by_inode = {
+            inode: port for inode, port in ports_by_inode.items() if port != f"{TUNNEL_PORT}/udp"
+        }
+    holders, own_ports = dict.fromkeys(ports_by_inode.values(), ""), set()
+    if ports_by_inode:
+        for process, inode in _find_socket_owners(root, ports_by_inode):
+            argv = _read_text_or_empty(process / "cmdline").split("\0")[:-1]
+            name = proc.program_name(argv) or _read_text_or_empty(process / "comm").strip()
+            holders[ports_by_inode[inode]] = f"{name} (process {process.name})"
             if name.startswith("dray"):
-                own_ports.add(taken[inode])
+                own_ports.add(ports_by_inode[inode])
     return holders, frozenset(own_ports)
 
 
-def _socket_owners(root: Path, inodes: Mapping[int, str]) -> Iterator[tuple[Path, int]]:
+def _find_socket_owners(root: Path, inodes: Mapping[int, str]) -> Iterator[tuple[Path, int]]:
     """Yield each process that holds one of these sockets, with the socket's inode."""
     links = {f"socket:[{inode}]": inode for inode in inodes}
     for process in (root / "proc").glob("[0-9]*"):
@@ -307,15 +315,15 @@ def _free_bytes(directory: Path) -> int | None:
 
 def _is_clock_right() -> bool | None:
     """Return whether the kernel considers its clock synchronized; None if unknown."""
-    state = (ctypes.c_long * _TIMEX_LONGS)()  # all zeros: read only
+    state = (ctypes.c_long * _TIMEX_BUFFER_LONGS)()  # all zeros: read only
     try:
         result = ctypes.CDLL(None).adjtimex(state)
     except (OSError, AttributeError):
         return None
-    return None if result < 0 else state[_MAXERROR_INDEX] < _UNSYNCHRONISED_US
+    return None if result < 0 else state[_TIMEX_MAXERROR_INDEX] < _SYNCED_CLOCK_ERROR_MAX_US
 
 
-def _firewalled_ports(ports: Sequence[str]) -> dict[str, tuple[str, ...]]:
+def _find_blocked_ports_by_firewall(ports: Sequence[str]) -> dict[str, tuple[str, ...]]:
     """Return, for each active firewall tool, the ports that it does not open."""
     closed = {}
     for tool in active_tools():

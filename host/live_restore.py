@@ -48,14 +48,16 @@ async def enable_live_restore(layout: Layout, docker_host: str = "unix:///run/do
     if _swarm_state(info) != "inactive":
         return "an engine in Swarm mode cannot have live-restore: `docker swarm leave`"
     file = await asyncio.to_thread(_daemon_json_path, layout)
-    before = await asyncio.to_thread(_read_text, file)
+    before = await asyncio.to_thread(_read_text_or_none, file)
     if reason := live_restore_obstacle(before or ""):
         return f"{file} {reason}"
     wanted = with_live_restore(before or "")
     if wanted != before:
-        await asyncio.to_thread(_save_backup, layout, before)
+        await asyncio.to_thread(_back_up_daemon_json, layout, before)
         await asyncio.to_thread(_replace_file, file, wanted)
-    if await asyncio.to_thread(_reload, layout) and await _wait_until_applied(docker_host, True):
+    if await asyncio.to_thread(_reload, layout) and await _wait_for_live_restore_state(
+        docker_host, True
+    ):
         return ""
     await undo_live_restore(layout, docker_host)  # the engine might refuse to start with it
     return f"the Docker Engine has not applied live-restore from {file}"
@@ -72,11 +74,11 @@ async def undo_live_restore(layout: Layout, docker_host: str = "unix:///run/dock
         Why they stay as they are, as a sentence; empty: they are as they were.
     """
     file = await asyncio.to_thread(_daemon_json_path, layout)
-    backup = await asyncio.to_thread(_read_text, _backup_path(layout))
+    backup = await asyncio.to_thread(_read_text_or_none, _daemon_json_backup_path(layout))
     if backup is None:
         return ""
     before: str | None = json.loads(backup)
-    current = await asyncio.to_thread(_read_text, file)
+    current = await asyncio.to_thread(_read_text_or_none, file)
     is_ours = is_unedited_since(before or "", current or "")
     if is_ours:
         # Removing the key has no effect on a running engine, so set it to false first. Otherwise
@@ -84,9 +86,9 @@ async def undo_live_restore(layout: Layout, docker_host: str = "unix:///run/dock
         await asyncio.to_thread(_replace_file, file, with_live_restore(before or "", is_on=False))
         with contextlib.suppress(DrayError):  # a stopped engine reads the file at startup
             if await asyncio.to_thread(_reload, layout):
-                await _wait_until_applied(docker_host, False)
+                await _wait_for_live_restore_state(docker_host, False)
         await asyncio.to_thread(_replace_file, file, before)
-    await asyncio.to_thread(_backup_path(layout).unlink)
+    await asyncio.to_thread(_daemon_json_backup_path(layout).unlink)
     return "" if is_ours else f"{file} has changed since, and is left as it is"
 
 
@@ -112,7 +114,7 @@ def _swarm_state(info: Mapping[str, Any]) -> str:
     return str(swarm.get("LocalNodeState", "")) if isinstance(swarm, dict) else "inactive"
 
 
-async def _wait_until_applied(docker_host: str, is_on: bool) -> bool:
+async def _wait_for_live_restore_state(docker_host: str, is_on: bool) -> bool:
     for _ in range(POLLS_MAX):
         if (await engine_info(docker_host)).get("LiveRestoreEnabled") is is_on:
             return True
@@ -136,18 +138,18 @@ def _daemon_json_path(layout: Layout) -> Path:
     return (layout.root / "etc/docker/daemon.json").resolve()
 
 
-def _backup_path(layout: Layout) -> Path:
+def _daemon_json_backup_path(layout: Layout) -> Path:
     """Return where the engine's earlier settings are kept: a JSON text, or null for no file."""
     return layout.data / "daemon.json.before"
 
 
-def _save_backup(layout: Layout, before: str | None) -> None:
-    record = _backup_path(layout)
+def _back_up_daemon_json(layout: Layout, before: str | None) -> None:
+    record = _daemon_json_backup_path(layout)
     record.parent.mkdir(parents=True, exist_ok=True)
     record.write_text(json.dumps(before), "utf-8")
 
 
-def _read_text(file: Path) -> str | None:
+def _read_text_or_none(file: Path) -> str | None:
     """Return a file's content to the byte; None: there is none."""
     try:
         return file.read_bytes().decode(errors="surrogateescape")

@@ -117,11 +117,11 @@ def test_a_machine_of_a_cluster(tmp_path: Path) -> None:
     ("answer", "text"),
     [
         (fails(Unavailable("no Docker Engine answers")), "no Docker Engine answers"),
-        (fails(DeadlineExceeded("it is busy")), "does not answer within"),
+        (fails(DeadlineExceeded("it is busy")), "did not respond within"),
         (fails(FailedPrecondition("too old", hint="upgrade it")), "too old (upgrade it)"),
         (fails(KeyError("ApiVersion")), "docker.sock is not a Docker Engine"),
         (lambda: ["?"], "docker.sock is not a Docker Engine"),
-        (lambda: asyncio.Event().wait(), "does not answer within"),
+        (lambda: asyncio.Event().wait(), "did not respond within"),
         (lambda: {"FirewallBackend": {"Driver": "nftables"}}, "warning  the Docker Engine will"),
     ],
     ids=["away", "busy", "old", "strange", "list", "hangs", "nftables"],
