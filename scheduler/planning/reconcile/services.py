@@ -180,7 +180,8 @@ def _desired_slots(
         return nodes, Pinning(), {}
     tasks = [item for items in held.values() for item in items]
     pinning = pinning_of(context, key, target.spec, tasks)
-    wanted = dict.fromkeys(range(1, record.spec.mode.replicas + 1), pinning.node_id)
+    slots = range(1, record.spec.mode.replicas + 1)
+    wanted: dict[int, NodeId | None] = dict.fromkeys(slots, pinning.node_id)
     per_slot = per_slot_pinnings(context, key, target.spec, wanted, held)
     wanted |= {
         number: data.node_id for number, data in per_slot.items() if data.node_id is not None
