@@ -18,6 +18,7 @@ from dray.images import short_digests
 from dray.model import (
     EnvVar,
     FileMount,
+    IngressRoute,
     MountKind,
     PortProtocol,
     ProjectSpec,
@@ -96,6 +97,8 @@ _COMPOSE_KEYS_BY_ITEM_FIELD: Final = {
     "kind": "type",
     "published_end": "published",
 }
+_COMPOSE_KEYS_BY_ROUTE_FIELD: Final = {"body_bytes_max": "body_max", "timeout_s": "timeout"}
+_ROUTE_ADDRESS_FIELDS: Final = frozenset({"scheme", "host", "path", "port"})
 _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "task.container.image.reference": "image",
     "task.container.image": "",
@@ -398,6 +401,8 @@ def _format_value(value: Any) -> str:
             return "" if value.value is None else value.value
         case PublishedPort():
             return _format_port(value)
+        case IngressRoute():
+            return _format_route(value)
         case None:
             return ""
         case enum.Enum():
@@ -412,6 +417,16 @@ def _format_value(value: Any) -> str:
         case _:
             text = str(value)
     return text
+
+
+def _format_route(route: IngressRoute) -> str:
+    """Format a route with the options that are set: "https://a.test -> port 80 (grpc: true)"."""
+    options = ", ".join(
+        f"{_COMPOSE_KEYS_BY_ROUTE_FIELD.get(name, name)}: {_format_field(name, value)}"
+        for name, value in dataclasses.asdict(route).items()
+        if value and name not in _ROUTE_ADDRESS_FIELDS
+    )
+    return f"{route.url} -> port {route.port}" + (f" ({options})" if options else "")
 
 
 def _format_port(port: PublishedPort) -> str:

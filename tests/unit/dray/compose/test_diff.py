@@ -165,3 +165,15 @@ def test_the_same_entries_in_another_order() -> None:
     assert found.changes == (
         Change("services.web.volumes", "/data /a /b", "/data /b /a (another order)"),
     )
+
+
+def test_routes_are_shown_as_urls() -> None:
+    """Only the options that are set follow, by their Compose keys."""
+    route = {"host": "shop.test", "port": 80}
+    before = _project({"x-dray": {"ingress": [route]}})
+    after = _project({"x-dray": {"ingress": [{**route, "sticky": True, "timeout": "30s"}]}})
+    (found,) = diff_projects(before, after).services
+    old = "https://shop.test -> port 80"
+    assert found.changes == (
+        Change("services.web.x-dray.ingress", old, f"{old} (timeout: 30s, sticky: true)"),
+    )
