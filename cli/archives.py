@@ -86,7 +86,7 @@ def _resolve_source(source: str, follow_links: bool) -> tuple[Path, bool]:
     """Return the path to pack, and whether it is packed as a directory."""
     path = Path(source).absolute()
     if not path.exists():
-        raise UsageError(f"there is no {path}")
+        raise UsageError(f"{path} does not exist")
     if _means_directory_contents(source):
         path = path.resolve()  # `LINK/.` is the directory that the link points to
     return path, path.is_dir() and (follow_links or not path.is_symlink())
@@ -271,7 +271,7 @@ def unpack(file: IO[bytes], place: Path, *, keep_owner: bool, name: str = "") ->
         top = members[0].name.split("/")[0]
         directory, name = (place, name or top) if place.is_dir() else (place.parent, place.name)
         if not directory.is_dir():
-            raise UsageError(f"there is no folder {directory} here")
+            raise UsageError(f"the directory {directory} does not exist")
         for member in members:
             member.name = _rename_top_directory(member.name, top, name)
             if member.islnk():

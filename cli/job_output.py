@@ -143,7 +143,7 @@ class FollowedRun:
         jobs = (await self._client.list_jobs(self._project, [service])).jobs
         runs: list[Run] = [run for job in jobs for run in job.runs if run.number == number]
         if not runs or runs[0].exit_code is None:
-            raise FailedPrecondition(f"how {self._run_name} ended is no longer known")
+            raise FailedPrecondition(f"the exit code of {self._run_name} is no longer known")
         if runs[0].reason and not runs[0].started_unix_s:
             self._context.warn(f"{self._run_name} did not start: {runs[0].reason}")
         return runs[0].exit_code

@@ -183,7 +183,7 @@ def _validate_settings(
     if any(files.values()) and not all(files.values()):
         missing = ", ".join(name for name, path in files.items() if path is None)
         raise UsageError(
-            f"TLS needs certificate, key and authority: {missing} is not set",
+            f"TLS needs certificate, key and CA: {missing} is not set",
             hint="set DRAY_TLS_CERT, DRAY_TLS_KEY and DRAY_TLS_CA",
         )
     return CliSettings(

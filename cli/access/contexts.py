@@ -93,7 +93,7 @@ class Contexts:
             ancestor = ancestor.parent
         if not ancestor.is_dir() or not os.access(ancestor, os.W_OK | os.X_OK):
             raise FailedPrecondition(
-                f"cannot write into {ancestor}", hint="set XDG_CONFIG_HOME to another folder"
+                f"cannot write into {ancestor}", hint="set XDG_CONFIG_HOME to another directory"
             )
 
     def save(

@@ -32,5 +32,5 @@ def read_token(given: str | None, environment: Mapping[str, str]) -> str:
     if text == "-" or (not text and is_terminal):
         text = getpass.getpass("token: ") if is_terminal else sys.stdin.readline(_INPUT_CHARS_MAX)
     if not text.strip():
-        raise UsageError("no token is given", hint=f"--token TOKEN, --token - or {TOKEN_VARIABLE}")
+        raise UsageError("no token was given", hint=f"--token TOKEN, --token - or {TOKEN_VARIABLE}")
     return text

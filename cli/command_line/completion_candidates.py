@@ -101,7 +101,7 @@ def _query_cluster(context: Context, query: Callable[[Client], Awaitable[_T]]) -
     try:
         return ask(context, in_time)
     except TimeoutError as error:
-        raise Unavailable("the cluster does not answer in time") from error
+        raise Unavailable("the request to the cluster timed out") from error
 
 
 def _list_services(context: Context) -> list[str]:

@@ -59,7 +59,7 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "stack rm": "`dray down -p STACK`",
     "stack services": "`dray ps -p STACK`",
     "stats": "`dray top` shows CPU and memory use of nodes and tasks",
-    "swarm": "`dray init` creates a cluster; `dray join` and `dray leave` add and remove machines",
+    "swarm": "`dray init` creates a cluster; `dray join` and `dray leave` add and remove nodes",
     "swarm init": "`dray init`",
     "swarm join": "`dray join`",
     "swarm join-token": "`dray token`",
@@ -68,7 +68,7 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "unpause": "`dray start SERVICE` starts what was stopped",
     "update": "change the Compose file, then `dray up`",
     "volumes": "`dray volume ls`",
-    "wait": "`dray up` waits for jobs; `dray logs -f SERVICE` ends with the job",
+    "wait": "`dray up` waits for jobs; `dray logs -f SERVICE` exits with the job",
 }
 
 

@@ -93,7 +93,7 @@ def parse_target(
             project = resolve_project(args, context)
         except NoProject as error:
             raise NoProject(
-                f"it is not clear which project the service {service!r} belongs to: there is no "
+                f"cannot determine the project of the service {service!r}: there is no "
                 "Compose file here",
                 hint=f"write PROJECT/{rest}, or add -p PROJECT",
             ) from error
@@ -176,7 +176,7 @@ def _read_compose_config(
         request = load_request(flags, environment, str(Path.cwd()), files)
     except UsageError as error:
         raise NoProject(
-            "it is not clear which project is meant: there is no Compose file here",
+            "cannot determine the project: there is no Compose file here",
             hint="name it with -p PROJECT, or write PROJECT/SERVICE",
         ) from error
     canonical = read_project(request, files).canonical

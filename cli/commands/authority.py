@@ -62,20 +62,20 @@ def _rotate_ca(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.text import pluralize
 
     if args.force and not args.finish:
-        raise UsageError("--force goes with --finish")
+        raise UsageError("--force requires --finish")
     if not args.finish:
         replaced = ask(context, lambda client: client.replace_authority())
         new = replaced.authorities[0]
-        print(f"authority {new.authority_id}: signs new certificates from now on", file=context.out)
+        print(f"CA {new.authority_id}: signs new certificates from now on", file=context.out)
         if replaced.managers:
             context.warn(
-                "etcd's servers keep their own authority, because etcd or the scheduler has not "
+                "etcd's members keep their own CA, because etcd or the scheduler has not "
                 "restarted since the last replacement or was started by an older release, at "
                 f"{', '.join(replaced.managers)}. To replace it as well, run `systemctl restart "
                 "dray-etcd dray-scheduler` there, then this command again"
             )
         context.warn(
-            "machines renew their certificates within 5 minutes, people when they next use "
+            "nodes renew their certificates within 5 minutes, users when they next use "
             "dray; then: `dray authority replace --finish`"
         )
         return ExitCode.CONVERGED
@@ -83,17 +83,17 @@ def _rotate_ca(args: argparse.Namespace, context: Context) -> ExitCode:
         contexts = Contexts(config_directory(dict(context.settings.environment)))
         ask(context, lambda client: renew(client, saved, contexts))
     reply = ask(context, lambda client: client.retire_authorities(force=args.force))
-    print(f"authority {reply.authorities[0].authority_id}: the only trusted one", file=context.out)
+    print(f"CA {reply.authorities[0].authority_id}: the only trusted one", file=context.out)
     if reply.nodes:
-        context.warn(f"these machines have to join again: {', '.join(reply.nodes)}")
+        context.warn(f"these nodes have to join again: {', '.join(reply.nodes)}")
     if reply.users:
-        context.warn(f"these people may have to log in again: {', '.join(reply.users)}")
+        context.warn(f"these users may have to log in again: {', '.join(reply.users)}")
     if reply.tokens:
         context.warn(
             f"{pluralize(len(reply.tokens), 'older token')} no longer valid: create new ones"
         )
     if reply.managers:
-        context.warn("etcd's servers restart one after the other, to drop the older one")
+        context.warn("etcd's members restart one at a time, to drop the old CA")
     return ExitCode.CONVERGED
 
 

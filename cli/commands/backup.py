@@ -54,7 +54,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     path = Path(args.file)
     is_directory = path.is_dir()
     if args.keep is not None and (args.keep < 1 or not is_directory):
-        raise UsageError("--keep needs a folder, and a number above 0")
+        raise UsageError("--keep needs a directory, and a number above 0")
     secret: Secret
     if args.key_file is not None:
         secret = read_key_file(Path(args.key_file))

@@ -66,7 +66,7 @@ _dray() {{
   fi
 }}
 if [[ $funcstack[1] == _dray ]]; then
-  _dray "$@"  # zsh has loaded it from its folder of completions
+  _dray "$@"  # zsh has loaded it from its completions directory
 else
   compdef _dray dray
 fi

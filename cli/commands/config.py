@@ -174,7 +174,7 @@ def _validate_project(
 
         refused = request_refusals(projected.project, canonical)
         for problem in mount_warnings(projected.project, canonical, request):
-            context.warn(f"warning: unless the service runs on this machine: {problem}")
+            context.warn(f"warning: unless the service runs on this host: {problem}")
     _print_refusals(refused, context)
     return ExitCode.REFUSED if refused else ExitCode.CONVERGED
 

@@ -80,7 +80,7 @@ def _select_context(args: argparse.Namespace, context: Context, contexts: Contex
     if context.settings.problem is not None:
         raise context.settings.problem
     if context.settings.context is None:
-        raise UsageError("no context is in use", hint="`dray login` makes one")
+        raise UsageError("no context is in use", hint="`dray login` creates one")
     return context.settings.context
 
 

@@ -31,7 +31,7 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     if view.spare and context.settings.output_format in (None, OutputFormat.TABLE):
         names, saves = ", ".join(sorted(view.spare)), sum(view.spare.values())
         print(
-            f"{names} are not needed, which would save {saves:.4f} an hour: `dray rebalance "
+            f"{names} are not needed, which would save {saves:.4f} per hour: `dray rebalance "
             "--compact --apply`"
         )
         print("data that stopped services have left there would be lost: see `dray volume ls`")
@@ -47,8 +47,8 @@ async def _fetch_costs(client: Client) -> CostView:
     nodes = (await client.list_nodes()).nodes
     if all(price_of(node) is None for node in nodes):
         raise FailedPrecondition(
-            "no machine has a price",
-            hint="set the price of an hour: `dray node label n1 price=0.12`",
+            "no node has a price",
+            hint="set an hourly price: `dray node label n1 price=0.12`",
         )
     records = [service.record for service in (await client.list_services()).services]
     specs = {ServiceKey(record.project, record.spec.name): record.spec for record in records}

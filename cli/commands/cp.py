@@ -47,7 +47,7 @@ def parse_copy_sides(
     source, target = _parse_remote_path(args.source), _parse_remote_path(args.target)
     if (source is None) == (target is None):
         raise UsageError(
-            "copy between this machine and a container: exactly one side has the form SERVICE:PATH",
+            "exactly one of SOURCE and TARGET must have the form SERVICE:PATH",
             hint=example,
         )
     if "-" in (args.source, args.target):

@@ -97,7 +97,7 @@ async def _serve_socket(
             async with cluster.client() as client:
                 await client.get_cluster_info()
         except DrayError as error:  # local containers can still be served
-            context.warn(f"the cluster does not answer yet: {error}")
+            context.warn(f"the cluster does not respond yet: {error}")
         path = listener.getsockname()
         print(f"serving Docker's API at unix://{path}", file=context.out, flush=True)
         await api.serve(listener)

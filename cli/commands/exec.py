@@ -58,7 +58,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
     from dray.cli.exit_status import UsageError
 
     if not args.command:
-        raise UsageError("no command is given", hint="dray exec SERVICE COMMAND …")
+        raise UsageError("no command was given", hint="dray exec SERVICE COMMAND …")
     has_tty = not args.no_tty and sys.stdin.isatty() and sys.stdout.isatty()
     return asyncio.run(_exec_in_container(_start(args, context, has_tty), context))
 

@@ -94,7 +94,9 @@ def _end_in_order(context: Context) -> None:
             return
         main.cancel()
         with contextlib.suppress(OSError):  # the terminal may be gone
-            context.warn("stopping: the Swarm first gets back what has not moved")
+            context.warn(
+                "stopping: services that have not migrated are returned to the Swarm first"
+            )
 
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) is not signal.SIG_IGN:  # respect `nohup`
@@ -160,6 +162,6 @@ async def _fetch_nodes(context: Context, *, is_needed: bool) -> Sequence[Node]:
         if is_needed:
             raise
         context.warn(
-            f"no cluster answers yet, so the plan is not checked against one: {error.message}"
+            f"no cluster responds yet, so the plan is not checked against one: {error.message}"
         )
         return ()

@@ -147,7 +147,7 @@ def _show_status(_args: argparse.Namespace, context: Context) -> ExitCode:
     reply = ask(context, lambda client: client.get_ingress())
     context.show(IngressView(reply, SystemClock().unix_s()))
     if not reply.is_enabled:
-        context.warn("there are no proxies: `dray ingress enable`")
+        context.warn("ingress is not enabled: run `dray ingress enable`")
     return ExitCode.CONVERGED
 
 
@@ -157,7 +157,10 @@ def _print_ca(_args: argparse.Namespace, context: Context) -> ExitCode:
 
     reply = ask(context, lambda client: client.get_ingress())
     if not reply.authority:
-        raise NotFound("no name has needed it yet", hint="it is made with the first certificate")
+        raise NotFound(
+            "the ingress CA does not exist yet",
+            hint="it is created for the first internal host name",
+        )
     context.out.write(reply.authority.decode())
     return ExitCode.CONVERGED
 

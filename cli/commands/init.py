@@ -62,7 +62,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "one",
     )
     parser.add_argument(
-        "--if-absent", action="store_true", help="succeed if the cluster exists already"
+        "--if-absent", action="store_true", help="succeed if the cluster already exists"
     )
     for name, text in (("cert", "client certificate"), ("key", "its key"), ("ca", "etcd's CA")):
         parser.add_argument(f"--etcd-{name}", metavar="PATH", help=f"with --etcd: {text} (PEM)")
@@ -80,7 +80,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if args.etcd is None:
         return _bootstrap_host(args, context)
     if args.advertise or args.name:
-        raise UsageError("--advertise and --name go with an etcd that dray runs: leave out --etcd")
+        raise UsageError("--advertise and --name require a managed etcd: omit --etcd")
     return _init_external_etcd(args, context)
 
 
@@ -107,8 +107,8 @@ def _bootstrap_host(args: argparse.Namespace, context: Context) -> ExitCode:
 
     options, created, worker, manager = asyncio.run(make())
     lines = (
-        f'the cluster "{options.name}" is up, with this machine as its first manager',
-        "to add another machine, within a day, run there (`dray token` creates more tokens):",
+        f'the cluster "{options.name}" is up, with this host as its first manager',
+        "to add another node, within a day, run there (`dray token` creates more tokens):",
         f"  dray join {created.address} --token {worker}",
         "to add another manager:",
         f"  dray join {created.address} --manager --token {manager}",

@@ -126,7 +126,7 @@ def prepare_setup(
     setup = Setup(layout, detect_services(layout), context.warn)
     if former is not None:
         if args.name not in ("", former.name):
-            context.warn(f"warning: this machine's name in the cluster stays {former.name}")
+            context.warn(f"warning: this node's name in the cluster stays {former.name}")
         address = args.advertise or former.address
         return setup, HostOptions(former.name, address, args.docker_host or former.docker_host)
     member = read_membership(layout)

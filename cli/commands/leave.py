@@ -57,13 +57,13 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.host.settings_files import unit_variables
 
     if os.geteuid() != 0:
-        raise FailedPrecondition("only root can change this machine", hint="sudo dray leave")
+        raise FailedPrecondition("only root can change this host", hint="sudo dray leave")
     from dray.node import cleanup
 
     layout = Layout()
     node = cleanup.find(unit_variables(layout.settings / "node.env"), layout.node_settings)
     if not node.node_id and not existing_dray_paths(layout):
-        print("this machine is not in a cluster", file=context.out)
+        print("this host is not in a cluster", file=context.out)
         return ExitCode.CONVERGED
     original = asyncio.run(find_original(layout))
     leaving = _LeavingNode(context, layout, node, args, is_copy=bool(original))
@@ -75,9 +75,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         )
     if is_unreachable:
         context.warn(
-            "the cluster does not answer, or does not let this machine drain itself. Its "
+            "the cluster does not respond, or does not let this node drain itself. Its "
             "tasks stop here, and start elsewhere half a minute later. To move them first, "
-            f"run on another machine: dray node drain {node.name}"
+            f"run on another node: dray node drain {node.name}"
         )
     if sys.stdin.isatty() and not args.yes:
         lost = " and volumes" if args.volumes else ""
@@ -92,9 +92,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     result = asyncio.run(leaving.leave())
     _print_cleanup_result(context, node, result)
     if is_unreachable:
-        context.warn(
-            f"the cluster still lists this machine; run elsewhere: dray node rm {node.name}"
-        )
+        context.warn(f"the cluster still lists this node; run elsewhere: dray node rm {node.name}")
     return ExitCode.CONVERGED
 
 
@@ -175,7 +173,7 @@ def _print_cleanup_result(context: Context, former: Former, result: CleanupResul
     removed = [pluralize(result.containers, "container")]
     if result.volumes_removed:
         removed.append(pluralize(result.volumes_removed, "volume"))
-    print(f"this machine has left its cluster: {' and '.join(removed)} removed", file=context.out)
+    print(f"this host has left its cluster: {' and '.join(removed)} removed", file=context.out)
     if result.volumes:
         label = f"label=dray.cluster-id={former.cluster_id}"
         print(

@@ -62,7 +62,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     except InvalidRequest as error:
         raise UsageError(error.message, hint=error.hint) from error
     if os.geteuid() != 0:
-        raise FailedPrecondition("only root can change this machine", hint="sudo dray readdress")
+        raise FailedPrecondition("only root can change this host", hint="sudo dray readdress")
     layout = Layout()
     readdressing = Readdressing(
         layout,
@@ -74,7 +74,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     _update_saved_contexts(result, context)
     print(f"{result.name} is in the cluster at {result.address}", file=context.out)
     if result.schedulers == (HostPort(result.address, API_PORT),):  # the only manager that responds
-        print(f"run on every other machine: dray readdress {result.address}", file=context.out)
+        print(f"run on every other node: dray readdress {result.address}", file=context.out)
     return ExitCode.CONVERGED
 
 
@@ -85,7 +85,7 @@ def _confirm_without_other_managers(others: str, context: Context) -> bool:
     if not sys.stdin.isatty():
         return True
     print(
-        f"{others}: is really none of them running at a new address? If one is, this "
+        f"{others}: are you sure that none of them runs at a new address? If one is, this "
         "would create a second cluster. Continue without them? [y/N] ",
         end="",
         file=context.err,

@@ -61,7 +61,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if not 1 <= args.moves <= MOVES_MAX:
         raise UsageError(f"--moves takes 1 to {MOVES_MAX}, not {args.moves}")
     if args.between and not args.automatic:
-        raise UsageError("--between goes with --automatic")
+        raise UsageError("--between requires --automatic")
     goal = RebalanceGoal.COMPACT if args.compact else RebalanceGoal.EVEN
     if args.apply:
         import asyncio

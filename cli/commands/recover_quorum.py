@@ -33,9 +33,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if not args.yes and not sys.stdin.isatty():
         raise UsageError("there is no terminal to ask for confirmation", hint="add --yes")
     if os.geteuid() != 0:
-        raise FailedPrecondition(
-            "only root can change this machine", hint="sudo dray recover-quorum"
-        )
+        raise FailedPrecondition("only root can change this host", hint="sudo dray recover-quorum")
     lost: list[str] = []
 
     def confirm(others: str) -> bool:

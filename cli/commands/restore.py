@@ -58,7 +58,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     name = args.name or name or dns_label(socket.gethostname().partition(".")[0]) or "manager"
     address = args.address or address
     if not is_ip(address):
-        raise UsageError("this machine has no address yet", hint="give its IP with --address")
+        raise UsageError("this host has no address yet", hint="give its IP with --address")
     path = Path(args.file)
     with path.open("rb") as file:
         has_key = is_encrypted_with_key(file, str(path))
@@ -80,5 +80,5 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     made = format_timestamp(restored.made_unix_s)
     print(f"the cluster is restored as it was at {made}", file=context.out)
     if restored.replaced is not None:
-        context.warn(f"the previous data of this machine is in {restored.replaced}")
+        context.warn(f"the previous data of this host is in {restored.replaced}")
     return ExitCode.CONVERGED

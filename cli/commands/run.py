@@ -72,7 +72,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
 
     if not args.target:
         if args.detach or args.interactive or args.tty or args.env or args.entrypoint:
-            raise UsageError("no service is given", hint="dray run -it SERVICE sh")
+            raise UsageError("no service was given", hint="dray run -it SERVICE sh")
         return daemon.run(args, context)
     if args.command[:1] == ["--"]:
         del args.command[0]

@@ -35,8 +35,8 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     legacy = read_legacy_node(layout)
     if legacy is None:
         raise FailedPrecondition(
-            "this machine has no node in a cluster with an etcd of its own",
-            hint="`dray init` makes a cluster that has certificates from the start",
+            "this host is not a node of a cluster with an external etcd",
+            hint="`dray init` creates a cluster that has certificates from the start",
         )
     contexts = Contexts(config_directory(dict(context.settings.environment)))
     contexts.check_writable()
@@ -53,7 +53,7 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     lines = [
         "all connections use certificates now, and secrets are encrypted in etcd",
         f"you are {ADMIN} here; to add others: dray user add NAME --role admin",
-        "the old etcd is no longer used: stop it on all machines, and remove its data",
+        "the old etcd is no longer used: stop it on all hosts, and remove its data",
     ]
     if missing:
         lines += [

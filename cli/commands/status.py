@@ -19,7 +19,7 @@ _RECOVER_HINT: Final = (
 )
 _NO_SCHEDULER_HINT: Final = f"if most managers are down, start them; {_RECOVER_HINT}"
 _NO_QUORUM_MESSAGE: Final = (
-    "etcd has no quorum, so nothing can change; containers keep running. Start the servers that "
+    "etcd has no quorum, so nothing can change; containers keep running. Start the members that "
     "are down"
 )
 

@@ -103,7 +103,7 @@ def show_command(made: CreatedToken, context: Context) -> None:
     token = made.token
     uses_text = {None: "", 1: ", once"}.get(token.uses_left, f", {token.uses_left} times")
     validity = format_age(token.created_unix_s, token.expires_unix_s)
-    print(f"run on the other machine, within {validity}{uses_text}:", file=context.err)
+    print(f"run on the other host, within {validity}{uses_text}:", file=context.err)
     print(f"  {made.command}", file=context.err)
 
 

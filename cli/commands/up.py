@@ -103,7 +103,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
     from dray.cli.watching.loop import watch
 
     if args.dry_run or args.detach:
-        raise UsageError("--watch goes on until Ctrl-C, so it has no --dry-run and no --detach")
+        raise UsageError("--watch cannot be combined with --dry-run or --detach")
     status = 0 if getattr(args, "no_up", False) else _deploy(args, context)
     if status not in (ExitCode.CONVERGED, ExitCode.TIMED_OUT):
         return status
@@ -402,6 +402,6 @@ def _print_dry_run_plan(
         context.out.writelines(f"{line}\n" for line in lines)
     context.show(view)
     if unplaced:
-        context.warn("the nodes have no room for all of it; nothing was changed")
+        context.warn("the nodes lack free capacity for some tasks; nothing was changed")
         return ExitCode.REFUSED
     return ExitCode.CONVERGED

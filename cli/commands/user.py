@@ -124,7 +124,7 @@ def _add_user(args: argparse.Namespace, context: Context) -> ExitCode:
             stored = (await client.set_user(user, Write(if_revision=0))).user or user
         except RevisionConflict as error:
             raise AlreadyExists(
-                f"the user {user.name} exists already",
+                f"the user {user.name} already exists",
                 hint=f"`dray user set {user.name}` changes what they may do, "
                 f"`dray token --user {user.name}` lets them log in again",
             ) from error

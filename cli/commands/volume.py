@@ -248,7 +248,7 @@ def _require_nonexistent_path(name: str) -> Path:
 
     path = Path(name).absolute()
     if path.exists() or path.is_symlink():
-        raise UsageError(f"{path} exists already", hint="choose another name")
+        raise UsageError(f"{path} already exists", hint="choose another name")
     return path
 
 

@@ -26,6 +26,6 @@ async def run_in_terminal(arguments: Sequence[str], access: Sequence[str]) -> No
         process = await asyncio.create_subprocess_exec(*command)
         await process.wait()
         with contextlib.suppress(EOFError):
-            await asyncio.to_thread(input, "\nPress Enter to return to the screen. ")
+            await asyncio.to_thread(input, "\nPress Enter to return to dray ui. ")
     finally:
         signal.signal(signal.SIGINT, old_handler)

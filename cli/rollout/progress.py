@@ -427,7 +427,7 @@ def _restart_loop_hint(service: Service) -> str:
     is_over = any(slots.state is SlotState.COMPLETED for slots in service.slots)
     if service.is_converged or not (is_over and is_restarted):
         return ""
-    return 'it ends by itself and is restarted; if its work is done then, write restart: "no"'
+    return 'it exits with 0 and is restarted; if it should run once, write restart: "no"'
 
 
 def _problems_not_in_status(service: Service) -> tuple[str, ...]:

@@ -337,7 +337,7 @@ class ClusterApp(App[None]):
 
         with self.suspend(), self.batch_update():
             start = ExecStart(target, SHELL_COMMAND, tty=True, stdin=True, size=terminal_size())
-            print(f"A shell in {name}. Ctrl-D returns to this screen.", flush=True)
+            print(f"A shell in {name}. Ctrl-D returns to dray ui.", flush=True)
             try:
                 status = await run_attached(self._client, start)
             except DrayError as error:  # the TUI must resume

@@ -254,7 +254,7 @@ async def _load_graphs(page: GraphPage, sources: Sources) -> str:
             except Unimplemented:
                 missing.append(f"{name} runs an older version")
             except (Unavailable, DeadlineExceeded):
-                missing.append(f"{name} does not answer")
+                missing.append(f"{name} does not respond")
             except DrayError as error:
                 missing.append(error.message)
 
@@ -268,7 +268,7 @@ async def _load_routes(page: ListPage, sources: Sources) -> str:
     routes = tuple(route for route in reply.routes if project in ("", route.service.project))
     table = IngressView(replace(reply, routes=routes), sources.clock.unix_s()).table()
     page.show_table(table, keys=[row[0] for row in table.rows])
-    return "" if reply.is_enabled else "there are no proxies: `dray ingress enable`"
+    return "" if reply.is_enabled else "ingress is not enabled: run `dray ingress enable`"
 
 
 async def _load_secrets(page: ListPage, sources: Sources) -> str:

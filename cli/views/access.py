@@ -62,7 +62,7 @@ class TokensView:
     def table(self) -> Table:
         """Return one row per token."""
         return Table(
-            ("TOKEN", "FOR", "USES LEFT", "ENDS IN", "MADE BY"),
+            ("TOKEN", "FOR", "USES LEFT", "EXPIRES IN", "CREATED BY"),
             tuple(
                 (
                     token.token_id,

@@ -27,22 +27,22 @@ class AuthorityView:
         """Return one row per CA, then who must renew before the older ones are retired."""
         reply = self.reply
         rows = [
-            (f"authority {authority.authority_id}", self._describe_ca_state(authority))
+            (f"CA {authority.authority_id}", self._describe_ca_state(authority))
             for authority in reply.authorities
         ]
         if reply.nodes:
-            rows.append(("machines to renew", _format_names(reply.nodes)))
+            rows.append(("nodes to renew", _format_names(reply.nodes)))
         if reply.users:
-            rows.append(("people to renew", _format_names(reply.users)))
+            rows.append(("users to renew", _format_names(reply.users)))
         if reply.tokens:
             text = (
                 f"{pluralize(len(reply.tokens), 'token')}, which would become invalid with the "
                 "older ones"
             )
-            rows.append(("tokens of an older authority", text))
+            rows.append(("tokens of an older CA", text))
         if reply.managers:
-            rows.append(("members of etcd to follow", _format_names(reply.managers)))
-        return Table(("WHAT", "HOW"), tuple(rows))
+            rows.append(("etcd members to renew", _format_names(reply.managers)))
+        return Table(("ITEM", "STATUS"), tuple(rows))
 
     def _describe_ca_state(self, authority: ClusterAuthority) -> str:
         since = f"trusted for {format_age(authority.since_unix_s, self.now_s)}"

@@ -50,7 +50,7 @@ class CostView:
         rows = [(name, str(count), price) for name, (count, price) in sorted(self.projects.items())]
         rows += [("(not used)", "", self.unused), ("(all)", "", self.total)]
         return Table(
-            ("PROJECT", "MACHINES", "AN HOUR", "A MONTH"),
+            ("PROJECT", "NODES", "PER HOUR", "PER MONTH"),
             tuple(
                 (name, count, f"{price:.4f}", f"{price * HOURS_PER_MONTH:.2f}")
                 for name, count, price in rows

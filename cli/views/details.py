@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     )
 
 _TWO_ETCD_MEMBERS_WARNING = (
-    "both of the 2 servers must run for changes; with a third one, any of them may fail"
+    "both members must run for quorum; add a third one to tolerate a failure"
 )
 
 __all__ = ["DnsView", "ExplainView", "StatusView"]
@@ -64,7 +64,7 @@ class StatusView:
             text = f"{reply.orphans} containers do not belong to the cluster: `dray node orphans`"
             rows.append(("orphans", text))
         rows += [("skipped", problem) for problem in reply.problems]
-        return Table(("WHAT", "HOW"), tuple((name, text or "none") for name, text in rows))
+        return Table(("ITEM", "STATUS"), tuple((name, text or "none") for name, text in rows))
 
     def _format_leader(self) -> str:
         leader = self.reply.leader
@@ -80,7 +80,7 @@ class StatusView:
             return ""
         numbers = (
             f"{latest.created} created, {latest.stopped} stopped, {latest.moved} moved, "
-            f"{latest.unplaced} without room"
+            f"{latest.unplaced} unplaced"
         )
         since = format_age(latest.unix_s, self.now_s)
         return f"{since} ago in {latest.duration_s * 1000:.0f} ms ({latest.reason}): {numbers}"
@@ -132,8 +132,8 @@ class StatusView:
 
 def _format_etcd_member(server: EtcdStatus) -> str:
     if not server.is_healthy:
-        return f"{server.endpoint}: {'; '.join(server.problems) or 'does not answer'}"
-    role = ", leads" if server.is_leader else ""
+        return f"{server.endpoint}: {'; '.join(server.problems) or 'does not respond'}"
+    role = ", leader" if server.is_leader else ""
     size = bytes_text(server.db_size_bytes)
     quota = f" of {bytes_text(server.db_quota_bytes)}" if server.db_quota_bytes else ""
     problems = f"; {'; '.join(server.problems)}" if server.problems else ""
@@ -272,7 +272,7 @@ class DnsView:
         """Return the answer for people; the table has the endpoints."""
         answer = self.reply.answer
         if answer is None:
-            return [f"{self.reply.node} gave no answer"]
+            return [f"{self.reply.node} did not respond"]
         last = "; nothing usable is left: the last running ones are used"
         note = last if answer.is_last_resort else ""
         head = f"{answer.name}: {answer.code} from {answer.source} on {self.reply.node}{note}"

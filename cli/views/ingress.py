@@ -42,7 +42,7 @@ class IngressView:
         if not status.issuer:
             return ""
         kind, _, which = status.issuer.partition(" ")
-        by = f"from {which.split()[0]}" if which else "from the cluster's own authority"
+        by = f"from {which.split()[0]}" if which else "from the cluster's own CA"
         by = f"from the secret {which.split()[0]}" if kind == "secret" else by
         if not status.ends_unix_s:
             return f"none yet: {status.problem}" if status.problem else f"waiting {by}"

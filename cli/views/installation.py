@@ -31,7 +31,7 @@ class CreatedClusterView:
         """Return one row."""
         share = f"/{self.node_prefix_length}"
         return Table(
-            ("CLUSTER", "GENERATION", "RANGE", "A NODE", "SERVICES"),
+            ("CLUSTER", "GENERATION", "RANGE", "PER NODE", "SERVICES"),
             (
                 (
                     self.cluster_id,

@@ -171,7 +171,7 @@ class MembersView:
     def table(self) -> Table:
         """Return one row per member."""
         return Table(
-            ("MEMBER", "STATE", "SEEN", "HEARD", "CONTACT", "RTT", "LIFE", "INC", "FLAPS"),
+            ("MEMBER", "STATE", "SEEN", "HEARD", "CONTACT", "RTT", "BOOT", "INC", "FLAPS"),
             tuple(
                 (
                     member.name or member.node_id,

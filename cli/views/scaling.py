@@ -34,11 +34,9 @@ def scaling_lines(scaling: ServiceScaling | None, desired: int) -> list[str]:
 
 def _recommendation_line(advice: ScalingWish) -> str:
     if advice.measured is None or advice.replicas is None:
-        return (
-            f"{advice.target}: unknown, as {advice.problem}; the service does not shrink meanwhile"
-        )
+        return f"{advice.target}: unknown, as {advice.problem}; it is not scaled down meanwhile"
     numbers = f"{advice.measured:.4g} for each replica, the target is {advice.goal:.4g}"
-    return f"{advice.target}: {numbers}: asks for {pluralize(advice.replicas, 'replica')}"
+    return f"{advice.target}: {numbers}: recommends {pluralize(advice.replicas, 'replica')}"
 
 
 def scaling_to_json(scaling: ServiceScaling | None) -> object:

@@ -28,7 +28,7 @@ class SecretsKeysView:
         rows.append(("values to encrypt again", str(reply.left) if reply.left else "nothing"))
         if reply.schedulers:
             rows.append(("schedulers without the newest key", ", ".join(reply.schedulers)))
-        return Table(("WHAT", "HOW"), tuple(rows))
+        return Table(("ITEM", "STATUS"), tuple(rows))
 
     def _describe_key_state(self, key: SecretsKey) -> str:
         role = "encrypts and decrypts" if key.is_sealing else "decrypts"

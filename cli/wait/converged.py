@@ -163,7 +163,7 @@ def _describe_failure(
             return ExitCode.ROLLED_BACK, text, {**retry, f"dray history {service}": "lists both"}
         case Outcome.PAUSED:
             text = f"the update of {service} has stopped after failures"
-            return ExitCode.REFUSED, text, {**retry, f"dray revert {service}": "goes back"}
+            return ExitCode.REFUSED, text, {**retry, f"dray revert {service}": "rolls it back"}
         case _:
             text = f"not done after {timeout_s:g} s; the cluster keeps trying"
             next_commands = {

@@ -118,7 +118,7 @@ def _apply_actions(
         flags.scales = [scale for scale in args.scales if scale[0] == service]
         flags.build, flags.no_build = actions.is_built, not actions.is_built
         flags.force_recreate = actions.is_restarted
-        report(f"{service}: {'building it again' if actions.is_built else 'restarting it'}")
+        report(f"{service}: {'rebuilding it' if actions.is_built else 'restarting it'}")
         try:
             if deploy(flags, context) == ExitCode.CONVERGED and actions.is_built:
                 containers.forget(service)

@@ -269,7 +269,7 @@ def remove_question(change: Remove, services: Mapping[str, Service]) -> Confirma
         and (not change.services or service.record.spec.name in change.services)
     ]
     tasks = pluralize(sum(slot.count for service in removed for slot in service.slots), "task")
-    verb = "goes" if len(removed) == 1 else "go"
+    verb = "is removed" if len(removed) == 1 else "are removed"
     lines = [f"{pluralize(len(removed), 'service')} with {tasks} {verb}."]
     lines.append("Volumes stay, with their data. The Compose file brings all of it back.")
     names = _names_or_count(

@@ -123,9 +123,9 @@ class ClusterState:
         since = f"this is the state of {old_s:.0f} s ago" if self._last_up_to_date_unix_s else ""
         if self._disconnect_reason and now_s - self._disconnected_at_s > OUTAGE_GRACE_S:
             age = since or "no states are known"
-            return f"No connection; {age}. Trying again: {self._disconnect_reason}"
+            return f"No connection; {age}. Retrying: {self._disconnect_reason}"
         if self._pending_snapshot is not None and self._is_pending_complete:
-            return f"No scheduler leads at the moment; {since}"
+            return f"There is no leader at the moment; {since}"
         if not self._has_leader:
-            return "No scheduler leads, so the states of nodes and tasks are unknown"
+            return "There is no leader, so the states of nodes and tasks are unknown"
         return ""

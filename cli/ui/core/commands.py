@@ -445,7 +445,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[Command, ...]]] = {
         Command(
             "last",
             "end G",
-            "to the end, where logs go on",
+            "to the end, and follow logs",
             navigation.move(lambda _: SCROLL_TO_END_ROWS),
         ),
     ),

@@ -247,7 +247,7 @@ def _describe_volume(placed: PlacedVolume, now_s: float) -> _StyledLines:
     age = format_age(volume.created_unix_s, now_s)
     return [
         (f"used by {users}" if users else "no container uses it", Tone.PLAIN),
-        (f"on {placed.node}" + (f", made {age} ago" if age else ""), Tone.PLAIN),
+        (f"on {placed.node}" + (f", created {age} ago" if age else ""), Tone.PLAIN),
         (f"Docker's name {volume.name}, driver {volume.driver}", Tone.DIM),
     ]
 

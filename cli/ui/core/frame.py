@@ -434,7 +434,7 @@ def _usage_overview(session: Session, width: int, height: int) -> list[Line]:
                     Span(f" {text:<9}"),
                 ]
         else:
-            spans.append(Span(node.condition.name.lower().replace("_", " "), node_tone(node)))
+            spans.append(Span(node.condition.name.lower(), node_tone(node)))
         lines.append(Line(tuple(spans)))
     return [*lines, Line()]
 
@@ -476,7 +476,7 @@ def _list_page_lines(page: ListPage, width: int, height: int, now_s: float) -> l
 
 def _empty_list_message(location: PageLocation) -> str:
     if location.kind is PageKind.PROJECTS:
-        return "no project is running yet: `dray up` in the folder of a Compose file starts one"
+        return "no project is running yet: `dray up` in the directory of a Compose file starts one"
     noun = {PageKind.DIFF: "no differences", PageKind.USE: "no tasks"}.get(location.kind)
     return noun or f"no {location.kind.value}"
 

@@ -143,9 +143,7 @@ class SessionState:
         if self.presses == presses:
             self.question, self.note = question, ""
         else:
-            self.tell(
-                f"{question.title}: you left the page before the question came; nothing was changed"
-            )
+            self.tell(f"{question.title}: cancelled by a key press; nothing was changed")
 
     def tell(self, note: str, *, is_bad: bool = False) -> None:
         """Show a message in the footer."""

@@ -41,7 +41,7 @@ async def test_members_show_what_was_seen_and_what_was_heard() -> None:
         assert status == 0
         head, row = table.splitlines()
         assert head.split() == [
-            "MEMBER", "STATE", "SEEN", "HEARD", "CONTACT", "RTT", "LIFE", "INC", "FLAPS",
+            "MEMBER", "STATE", "SEEN", "HEARD", "CONTACT", "RTT", "BOOT", "INC", "FLAPS",
         ]  # fmt: skip
         assert row.split() == [
             "n2", "stalled", "accepted", "suspect", "4.2", "s", "12.5", "ms",

@@ -53,7 +53,7 @@ async def test_without_a_leader_the_last_states_stay_on_the_screen() -> None:
         try:
             await until(lambda: conditions() == [NodeCondition.READY] * 2 and not trouble())
             made.lead_nobody()
-            await until(lambda: "No scheduler leads" in trouble())
+            await until(lambda: "There is no leader" in trouble())
             assert conditions() == [NodeCondition.READY] * 2
             made.lead()
             await until(lambda: not trouble())

@@ -43,7 +43,7 @@ def test_a_machine_that_was_no_manager_takes_over(lab_factory: LabFactory) -> No
                 _wait_ready(made, new, {worker.name, new.name})
                 made.end()
             else:
-                assert "on every other machine" in made.dray(worker, "readdress")
+                assert "on every other node" in made.dray(worker, "readdress")
                 made.dray(worker, "node", "doctor")
 
 

@@ -128,7 +128,7 @@ def test_nothing_is_left(lab_factory: LabFactory, tmp_path: Path) -> None:
         assert command is not None, said
         first.exec(["sh", "-c", command[0]])
         assert changed(before[first.name], state(first)) == {}
-        assert leave(first) == (0, "this machine is not in a cluster\n")
+        assert leave(first) == (0, "this host is not in a cluster\n")
 
 
 @pytest.mark.timeout(600)

@@ -194,7 +194,7 @@ def test_ids_are_those_of_one_project(
     """They go to commands that end containers: where none is meant, nothing is listed."""
     monkeypatch.chdir(tmp_path)
     assert main(["ps", "-q"], {}) == 2
-    assert "which project is meant:" in capsys.readouterr().err
+    assert "cannot determine the project:" in capsys.readouterr().err
 
 
 def test_a_slot_is_named_by_its_index() -> None:
@@ -486,8 +486,8 @@ def test_how_a_service_is_scaled_is_explained() -> None:
     assert scaling_lines(ServiceScaling(2, 10, 5, 5, wishes[:1]), 5)[0] == f"{head}; {late}"
     assert scaling_lines(ServiceScaling(2, 10, 5, 5, wishes), 5) == [
         head,
-        "    cpu_percent: 35.25 for each replica, the target is 70: asks for 3 replicas",
-        "    memory_percent: unknown, as no replica has been ready for long enough; the "
-        "service does not shrink meanwhile",
+        "    cpu_percent: 35.25 for each replica, the target is 70: recommends 3 replicas",
+        "    memory_percent: unknown, as no replica has been ready for long enough; it "
+        "is not scaled down meanwhile",
     ]
     assert scaling_lines(None, 5) == []

@@ -71,5 +71,5 @@ def test_a_lost_connection_is_a_note_at_the_foot() -> None:
     session.cluster.mark_disconnected("the leader is gone", NOW_S)
     assert "no connection" not in "\n".join(picture(session)).lower()  # it may be back at once
     lines = [line.text for line in render_frame(session, 80, 24, NOW_S + 3)]
-    assert "this is the state of 3 s ago. Trying again: the leader" in lines[-2]
+    assert "this is the state of 3 s ago. Retrying: the leader" in lines[-2]
     assert any("shop" in line for line in lines)

@@ -37,7 +37,7 @@ def test_what_is_known_stays_until_a_new_leader_has_told_all() -> None:
     without = told(ObjectChange(task=lost), is_complete=True, header=UNOBSERVED)
     cluster.take(without, NOW_S + 2)
     assert len(cluster.shown.tasks) == 2
-    assert "No scheduler leads" in cluster.staleness_warning(NOW_S + 2)
+    assert "There is no leader" in cluster.staleness_warning(NOW_S + 2)
 
     cluster.take(told(first, is_reset=True), NOW_S + 3)
     assert len(cluster.shown.tasks) == 2

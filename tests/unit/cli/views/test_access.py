@@ -101,13 +101,13 @@ def test_authorities() -> None:
     )
     view = AuthorityView(reply, NOW_S)
     assert view.table().rows == (
-        ("authority c3", "signs in a moment, trusted for 5 s"),
-        ("authority b2", "signs, trusted for 2 min"),
-        ("authority a1", "no longer signs, trusted for 2 h"),
-        ("machines to renew", "n1, n2"),
-        ("people to renew", "eve"),
-        ("tokens of an older authority", "1 token, which would become invalid with the older ones"),
-        ("members of etcd to follow", "192.0.2.1:7400"),
+        ("CA c3", "signs in a moment, trusted for 5 s"),
+        ("CA b2", "signs, trusted for 2 min"),
+        ("CA a1", "no longer signs, trusted for 2 h"),
+        ("nodes to renew", "n1, n2"),
+        ("users to renew", "eve"),
+        ("tokens of an older CA", "1 token, which would become invalid with the older ones"),
+        ("etcd members to renew", "192.0.2.1:7400"),
     )
     assert view.plain() == {
         "authorities": [
