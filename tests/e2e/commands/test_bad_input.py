@@ -79,7 +79,7 @@ REFUSED: Final = (
         "impossible resources, asked about first",
         ("up", "-f", "FILE", "--dry-run"),
         ExitCode.REFUSED,
-        ("have no room for all of it", NOTHING),
+        ("lack free capacity for some tasks", NOTHING),
         f"name: shop\nservices: {{web: {{{BUSY}, mem_reservation: 900g}}}}\n",
     ),
 )

@@ -36,7 +36,7 @@ def test_all_machines_get_new_addresses(lab_factory: LabFactory) -> None:
         lab.move()
         assert "no manager responds" in made.dray(third, "readdress", check=False)
         told = made.dray(first, "readdress", "--alone")
-        assert f"on every other machine: dray readdress {first.address}" in told
+        assert f"on every other node: dray readdress {first.address}" in told
         for host in (second, third):
             made.dray(host, "readdress", first.address)
         wait_for(lambda: _is_whole(made, lab), "all machines are ready", deadline_s=120.0)
@@ -59,7 +59,7 @@ def test_one_of_two_managers_gets_a_new_address(lab_factory: LabFactory) -> None
         made.dray(first, "up", "-f", "/run/compose.yaml", "--timeout", "60s")
         second.move(f"{first.address}0")
         # The flag is a mistake here, and harmless.
-        assert "on every other machine" not in made.dray(second, "readdress", "--alone")
+        assert "on every other node" not in made.dray(second, "readdress", "--alone")
         wait_for(lambda: _is_whole(made, lab), "both machines are ready", deadline_s=120.0)
 
 
