@@ -60,7 +60,9 @@ async def fetch_inventory(
         for name in sorted(names or known):
             if known[name].condition in _REACHABLE_CONDITIONS:
                 group.create_task(fetch_node_storage(name))
+            elif known[name].condition is NodeCondition.AGENT_DOWN:
+                missing.append(f"{name} is skipped: its dray daemon is not running")
             else:
-                state = known[name].condition.name.lower().replace("_", " ")
+                state = known[name].condition.name.lower()
                 missing.append(f"{name} is skipped: it is {state}")
     return StorageInventory(dict(sorted(storage.items())), tuple(sorted(missing)))
