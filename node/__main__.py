@@ -28,10 +28,10 @@ DOCTOR_PLACEHOLDERS: Final = (
 
 
 def main(action: str, arguments: Sequence[str]) -> int:
-    """Run the node daemon until it is told to stop, or a short command; return the exit status.
+    """Run the node daemon until it is stopped, or `config` or `doctor`; return the exit status.
 
     Args:
-        action: "run", "config" (print the effective settings) or "doctor" (check the machine's
+        action: "run", "config" (print the effective settings) or "doctor" (check the host's
             network).
         arguments: The settings' flags.
 

@@ -113,7 +113,7 @@ def find(variables: Mapping[str, str], file: Path) -> Former:
     )
 
 
-async def clean_up(former: Former, *, remove_volumes: bool = False) -> Remains:
+async def clean_up(installation: Former, *, remove_volumes: bool = False) -> Remains:
     """Stop and remove the cluster's containers, then the network, then the run directory.
 
     Images stay, and volumes unless they are to go. It may be repeated.
@@ -122,19 +122,19 @@ async def clean_up(former: Former, *, remove_volumes: bool = False) -> Remains:
         FailedPrecondition: A daemon runs, or a container that is not the cluster's is in the way.
         DrayError: Docker or a tool on the host failed.
     """
-    lock = await asyncio.to_thread(_lock_data_directory, former.data)
-    runtime = DockerRuntime(former.engine)
-    networks = EngineNetworks(former.engine)
+    lock = await asyncio.to_thread(_lock_data_directory, installation.data)
+    runtime = DockerRuntime(installation.engine)
+    networks = EngineNetworks(installation.engine)
     try:
         remains = Remains()
-        if former.cluster_id:
-            cluster_id = ClusterId(former.cluster_id)
-            count = await end_containers(runtime, cluster_id, Disk(former.data))
+        if installation.cluster_id:
+            cluster_id = ClusterId(installation.cluster_id)
+            count = await end_containers(runtime, cluster_id, Disk(installation.data))
             remains = await _clean_up_volumes(runtime, cluster_id, count, remove=remove_volumes)
         await networks.remove()
-        await asyncio.to_thread(kill_predecessor, former.run / "names")
+        await asyncio.to_thread(kill_predecessor, installation.run / "names")
         await asyncio.to_thread(removal.remove_all)
-        await asyncio.to_thread(shutil.rmtree, former.run, ignore_errors=True)
+        await asyncio.to_thread(shutil.rmtree, installation.run, ignore_errors=True)
     finally:
         await networks.close()
         await runtime.close()

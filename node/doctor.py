@@ -152,10 +152,10 @@ async def check_host(config: NetworkConfig, engine: EngineNetworks) -> Examinati
     )
 
 
-def report(done: Examination, out: TextIO) -> int:
+def report(diagnosis: Examination, out: TextIO) -> int:
     """Print an examination's problems, each with its repair; return 1 if there are any."""
     count = 0
-    for problem, repair in problems(done):
+    for problem, repair in problems(diagnosis):
         count += 1
         print(f"problem  {problem}", file=out)
         if repair:
@@ -164,26 +164,26 @@ def report(done: Examination, out: TextIO) -> int:
         print("no problems found", file=out)
         return 0
     print(f"{count} problem{'s' if count > 1 else ''}", file=out)
-    if done.found.steps:
+    if diagnosis.found.steps:
         print("a running daemon (`dray node run`) runs these commands by itself", file=out)
     return 1
 
 
-def problems(done: Examination) -> Iterator[tuple[str, str]]:
+def problems(diagnosis: Examination) -> Iterator[tuple[str, str]]:
     """Yield each problem with its repair; an empty repair: the problem's text says what to do."""
-    yield from done.access
-    if done.engine_problem:
-        yield done.engine_problem, "start the Docker Engine: systemctl start docker"
-    for text in (*done.found.blocked, *done.found.waiting):
+    yield from diagnosis.access
+    if diagnosis.engine_problem:
+        yield diagnosis.engine_problem, "start the Docker Engine: systemctl start docker"
+    for text in (*diagnosis.found.blocked, *diagnosis.found.waiting):
         yield text, ""
-    for step in done.found.steps:
-        yield step.problem, shell_command(step, done.config, done.observed)
-    if done.observed.is_table_whole:
-        yield from _table_problems(done)
-    connectivity = done.trials or Connectivity()
-    connectivity = replace(connectivity, unreachable=(*done.silent, *connectivity.unreachable))
-    yield from connectivity_problems(done.config, connectivity)
-    yield from done.later
+    for step in diagnosis.found.steps:
+        yield step.problem, shell_command(step, diagnosis.config, diagnosis.observed)
+    if diagnosis.observed.is_table_whole:
+        yield from _table_problems(diagnosis)
+    connectivity = diagnosis.trials or Connectivity()
+    connectivity = replace(connectivity, unreachable=(*diagnosis.silent, *connectivity.unreachable))
+    yield from connectivity_problems(diagnosis.config, connectivity)
+    yield from diagnosis.later
 
 
 def _table_problems(diagnosis: Examination) -> Iterator[tuple[str, str]]:

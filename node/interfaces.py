@@ -234,7 +234,7 @@ class Discovery(ViewSource, Protocol):
         ...
 
     def join(self, seeds: Iterable[HostPort]) -> None:
-        """Join gossip through these members; repeated until one answers."""
+        """Join gossip through these members; repeated until one responds."""
         ...
 
     def remove(self, node_ids: Iterable[NodeId]) -> None:

@@ -271,20 +271,7 @@ class _Node:
             log=base.log,
             resolv_conf=_build_resolv_conf,
         )
-        self._dns = NodeDns(
-            ServerConfig(
-                ZoneConfig(
-                    identity.node_id,
-                    (config.cluster.range_cidr, config.cluster.vip_range_cidr),
-                ),
-                (_dns_address(config.record.subnet),),
-                (config.record.subnet,),
-            ),
-            DebouncedViews(self._gossip, base.clock),
-            clock=base.clock,
-            log=base.log,
-            staying=Staying(settings.run_dir / "names", BRIDGE_PORTS),
-        )
+        self._dns = self._make_dns()
         self._agent = _make_agent(
             settings,
             base,
@@ -305,6 +292,23 @@ class _Node:
         self._certificate_renewer = self._make_renewal()
         self._supervisor = Supervisor(clock=base.clock, rng=base.rng, log=base.log)
         self._metrics = MetricsServer(self._make_metrics, settings.metrics_listen)
+
+    def _make_dns(self) -> NodeDns:
+        base, config = self._base, self._config
+        return NodeDns(
+            ServerConfig(
+                ZoneConfig(
+                    self._identity.node_id,
+                    (config.cluster.range_cidr, config.cluster.vip_range_cidr),
+                ),
+                (_dns_address(config.record.subnet),),
+                (config.record.subnet,),
+            ),
+            DebouncedViews(self._gossip, base.clock),
+            clock=base.clock,
+            log=base.log,
+            staying=Staying(self._settings.run_dir / "names", BRIDGE_PORTS),
+        )
 
     def _make_relays(self) -> Relays:
         base = self._base

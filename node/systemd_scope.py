@@ -13,7 +13,7 @@ CGROUPS: Final = Path("/proc/self/cgroup")  # "0::/system.slice/dray-node.servic
 
 
 def wrap_in_systemd_scope(
-    command: tuple[str, ...], name: str, about: str, cgroups: Path = CGROUPS
+    command: tuple[str, ...], name: str, description: str, cgroups: Path = CGROUPS
 ) -> tuple[str, ...]:
     """Return a command that runs `command` outside this process's systemd service.
 
@@ -23,7 +23,7 @@ def wrap_in_systemd_scope(
     Args:
         command: The command.
         name: The prefix of the scope's unit name.
-        about: The scope's description.
+        description: The scope's description.
         cgroups: The file that lists this process's control groups.
     """
     tool = shutil.which("systemd-run")
@@ -33,4 +33,4 @@ def wrap_in_systemd_scope(
     # At host shutdown the scope is needed until the last container has exited.
     properties = ("--property=DefaultDependencies=no", "--property=CPUWeight=1000")
     unit = f"--unit={name}-{secrets.token_hex(4)}"
-    return (tool, *options, *properties, unit, f"--description={about}", "--", *command)
+    return (tool, *options, *properties, unit, f"--description={description}", "--", *command)

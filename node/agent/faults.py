@@ -33,17 +33,17 @@ class Faults:
                 by_kind.setdefault(kind, fault)
         return tuple(by_kind[kind] for kind in sorted(by_kind, key=lambda kind: kind.value))
 
-    def tell(self, part: str, messages: dict[FaultKind, str]) -> None:
+    def tell(self, component: str, messages: dict[FaultKind, str]) -> None:
         """Replace the faults of one component; new ones start now."""
-        before = self._faults_by_component.get(part, {})
+        before = self._faults_by_component.get(component, {})
         unix_s = self._clock.unix_s()
         after = {
             kind: Fault(kind, before[kind].since_unix_s if kind in before else unix_s, message)
             for kind, message in messages.items()
         }
-        self._store_and_log_changes(part, before, after)
+        self._store_and_log_changes(component, before, after)
 
-    def replace_faults(self, part: str, faults: Iterable[Fault]) -> None:
+    def replace_faults(self, component: str, faults: Iterable[Fault]) -> None:
         """Replace the faults of one component with ones that already have a start time.
 
         Several of one kind become one, with the messages of all and the earliest time.
@@ -54,7 +54,7 @@ class Faults:
             text = fault.message if known is fault else f"{known.message}; {fault.message}"
             since_unix_s = min(known.since_unix_s, fault.since_unix_s)
             after[fault.kind] = Fault(fault.kind, since_unix_s, text[:MESSAGE_CHARS_MAX])
-        self._store_and_log_changes(part, self._faults_by_component.get(part, {}), after)
+        self._store_and_log_changes(component, self._faults_by_component.get(component, {}), after)
 
     def _store_and_log_changes(
         self, component: str, before: dict[FaultKind, Fault], after: dict[FaultKind, Fault]

@@ -150,10 +150,10 @@ class LogReader:
         runtime: Runtime,
         clock: Clock,
         followed: LogReaderCounts,
-        outputs: JobLogStore | None = None,
+        job_logs: JobLogStore | None = None,
     ) -> None:
         """Prepare the query; nothing is read yet."""
-        self._job_logs = outputs
+        self._job_logs = job_logs
         self._reader_counts = followed
         self._query = query
         self._cluster_id = cluster_id

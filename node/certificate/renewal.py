@@ -42,7 +42,7 @@ class Renewal:
     def __init__(
         self,
         certificate: Certificate,
-        contact: CertificateClient,
+        client: CertificateClient,
         *,
         is_connected: Callable[[], bool],
         authorities: Callable[[], tuple[str, ...]],
@@ -56,7 +56,7 @@ class Renewal:
 
         Args:
             certificate: The node's certificate.
-            contact: Calls the schedulers.
+            client: Calls the schedulers.
             is_connected: Returns whether there is a stream to the leader, which proves that TLS
                 works.
             authorities: Returns the ids of the cluster's trusted CAs, the signing one first; empty
@@ -68,7 +68,7 @@ class Renewal:
             log: Gets a line for each renewal and each failure.
         """
         self._certificate = certificate
-        self._client = contact
+        self._client = client
         self._is_connected = is_connected
         self._get_trusted_ca_ids = authorities
         self._reconnect = reconnect

@@ -1,15 +1,15 @@
 """Selects the endpoints of a service that get traffic, by health and node state.
 
-The same rule holds for DNS answers, VIPs and published ports. Every endpoint has a *standing*; only
-those with the best standing present are used, so there is an answer as long as anything runs:
+The same rule holds for DNS answers, VIPs and published ports. Every endpoint has a *status*; only
+those with the best status present are used, so there is an answer as long as anything runs:
 
 1. ready: healthy or without a check, not draining, its node alive;
-2. reserve: the same on a node that is suspect or stalled (its kernel may still answer), or whose
+2. the same on a node that is suspect or stalled (its kernel may still respond), or whose
    daemon alone is down (containers outlive it);
 3. not ready: starting, unhealthy or draining: a last resort;
-4. lost: on a dead node: a last resort.
+4. on a dead node: a last resort.
 
-Of two tasks of a slot with the same standing the one with the higher (epoch, task id) is used, so a
+Of two tasks of a slot with the same status the one with the higher (epoch, task id) is used, so a
 new task never displaces the old one before it is ready. In a canary update both are: the new
 ones have a *share* of the traffic, and `repeat_by_weight` repeats endpoints so that each revision
 gets its own.
@@ -68,7 +68,7 @@ class Judgement:
     Attributes:
         view: The endpoint.
         is_used: Whether it gets traffic.
-        reason: A constant phrase for people: "healthy", "unhealthy", "node is dead", "another
+        reason: A constant phrase for users: "healthy", "unhealthy", "node is dead", "another
             network", "older task of the slot" …
     """
 

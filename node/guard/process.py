@@ -34,13 +34,13 @@ KILL: Final = signal.SIGKILL.value
 
 
 def find_due_signals(
-    containers: Mapping[str, tuple[float, int]], told: set[str], now_s: float
+    containers: Mapping[str, tuple[float, int]], signalled: set[str], now_s: float
 ) -> tuple[dict[str, int], float]:
     """Return the signals that are due, by container, and the time of the next check.
 
     Args:
         containers: The deadline and the stop signal of each container.
-        told: Containers that already got their stop signal; updated in place.
+        signalled: Containers that already got their stop signal; updated in place.
         now_s: The time, on CLOCK_BOOTTIME like all times here.
     """
     due: dict[str, int] = {}
@@ -49,12 +49,12 @@ def find_due_signals(
         if now_s >= until_s:
             due[container_id] = KILL
         elif now_s < until_s - STOP_GRACE_S:
-            told.discard(container_id)
+            signalled.discard(container_id)
             next_s = min(next_s, until_s - STOP_GRACE_S)
         else:
             next_s = min(next_s, until_s)
-            if container_id not in told:
-                told.add(container_id)
+            if container_id not in signalled:
+                signalled.add(container_id)
                 due[container_id] = stop_signal
     return due, next_s
 

@@ -64,7 +64,7 @@ class HostMonitor:
         containers: Callable[[], Mapping[TaskId, str]],
         faults: Faults,
         clock: Clock,
-        data_folder: Path,
+        data_dir: Path,
         reserve: tuple[int | None, int | None] = (None, None),
         tasks_max: int = 508,
         gpus: GpuSource | None = None,
@@ -78,7 +78,7 @@ class HostMonitor:
             containers: Returns the containers of running tasks.
             faults: Gets the faults.
             clock: Measures time.
-            data_folder: The node's data directory, whose disk is watched too.
+            data_dir: The node's data directory, whose disk is watched too.
             reserve: Reserved for the system: thousandths of a CPU and bytes of memory; None: a
                 share of the host.
             tasks_max: Tasks that the node has addresses for.
@@ -90,7 +90,7 @@ class HostMonitor:
         self._get_container_ids = containers
         self._faults = faults
         self._clock = clock
-        self._data_directory = data_folder
+        self._data_directory = data_dir
         self._reserve = reserve
         self.tasks_max = tasks_max
         self.engine: EngineInfo | None = None

@@ -18,9 +18,9 @@ __all__ = ["on_process_exit", "open_process"]
 
 @contextlib.asynccontextmanager
 async def on_process_exit(
-    process_id: int, container_id: str, notice: Callable[[], None]
+    process_id: int, container_id: str, on_exit: Callable[[], None]
 ) -> AsyncIterator[None]:
-    """Call `notice` as soon as a container's process has ended, while the block runs.
+    """Call `on_exit` as soon as a container's process has ended, while the block runs.
 
     It is not called on a kernel without pidfds, or if the engine runs in another PID namespace:
     the process must be in the container's control group.
@@ -33,7 +33,7 @@ async def on_process_exit(
 
     def ended() -> None:
         loop.remove_reader(descriptor)
-        notice()
+        on_exit()
 
     try:
         loop.add_reader(descriptor, ended)

@@ -49,7 +49,7 @@ def foreign_reason(container: Container, known: Collection[str]) -> str:
 
     Args:
         container: The container.
-        known: Ids of tasks' containers, as stored: they count even if somebody renamed them.
+        known: Ids of tasks' containers, as stored: they count even if a user renamed them.
     """
     identity = container.identity
     if identity is None:

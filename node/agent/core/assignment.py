@@ -109,19 +109,19 @@ class RejectedAssignment:
 
 
 def accept(
-    held: AssignmentContext, assignment: Assignment, projects: Iterable[ProjectParts]
+    context: AssignmentContext, assignment: Assignment, projects: Iterable[ProjectParts]
 ) -> AssignedTasks | RejectedAssignment:
     """Return the tasks of an assignment if it replaces the current one, or why it does not.
 
     One with the same (epoch, mod revision) is accepted again: a new stream repeats it. The specs
     that the message lacks are taken from the stream's earlier messages and from the current tasks.
     """
-    if assignment.cluster_id != held.cluster_id:
+    if assignment.cluster_id != context.cluster_id:
         return RejectedAssignment(RejectionKind.WRONG_CLUSTER, "it is for another cluster")
-    if assignment.node_id != held.node_id:
+    if assignment.node_id != context.node_id:
         return RejectedAssignment(RejectionKind.WRONG_NODE, f"it is for node {assignment.node_id}")
-    if held.assigned is not None and assignment.version < held.assigned.assignment.version:
-        current = _format_version(held.assigned.assignment)
+    if context.assigned is not None and assignment.version < context.assigned.assignment.version:
+        current = _format_version(context.assigned.assignment)
         return RejectedAssignment(
             RejectionKind.OLD,
             f"it is from {_format_version(assignment)}; the current one is from {current}",
@@ -131,7 +131,7 @@ def accept(
             RejectionKind.TOO_LARGE,
             f"it has {len(assignment.tasks)} tasks, the limit is {TASKS_MAX}",
         )
-    known = _merge_known_specs(held, assignment)
+    known = _merge_known_specs(context, assignment)
     needed = sorted({(t.slot.service_key, t.service_revision) for t in assignment.tasks})
     missing = [key for key in needed if key not in known]
     if missing:

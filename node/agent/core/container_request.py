@@ -164,7 +164,7 @@ def container_request(
     mounts: tuple[Mount, ...],
     files: tuple[tuple[str, str], ...] = (),
     shared: Mapping[ServiceKey, str],
-    former: str = "",
+    previous_id: str = "",
 ) -> ContainerRequest:
     """Return the container of an attempt.
 
@@ -174,10 +174,10 @@ def container_request(
         mounts: Its mounts, with the full names of volumes.
         files: (path on the node, path in the container) of its configs and secrets.
         shared: Container ids of the services that `services_shared_with` returns.
-        former: Container of the previous attempt, whose anonymous volumes are kept, as when Docker
-            itself restarts a container. Empty: there is none.
+        previous_id: Container of the previous attempt, whose anonymous volumes are kept, as when
+            Docker itself restarts a container. Empty: there is none.
     """
-    if former:
+    if previous_id:
         mounts = tuple(mount for mount in mounts if not is_anonymous(mount))
     template = work.entry.template
     security = replace(
@@ -205,7 +205,7 @@ def container_request(
         files=files,
         hostname="" if shares_hostname or keeps_id or template.container.hostname else hostname,
         environment=string_map(_build_dray_environment(work)),
-        volumes_from=former,
+        volumes_from=previous_id,
         has_task_volumes=work.has_task_volumes,
     )
 

@@ -28,7 +28,7 @@ def subnet_fact(record: NodeRecord) -> bytes:
     return " ".join(filter(None, (record.subnet, record.subnet6))).encode("ascii")
 
 
-def peers_of(view: FactView, own: NodeId) -> tuple[NetworkPeer, ...]:
+def peers_of(view: FactView, own_node_id: NodeId) -> tuple[NetworkPeer, ...]:
     """Return all other nodes, sorted by node id, including unreachable ones.
 
     Nodes that have left and nodes without a known subnet are not among them.
@@ -36,7 +36,7 @@ def peers_of(view: FactView, own: NodeId) -> tuple[NetworkPeer, ...]:
     peers = []
     for member in view.members():
         fact = view.fact(FactKey(member.node_id, SUBNET_FACT))
-        if member.node_id == own or member.state is MemberState.LEFT:
+        if member.node_id == own_node_id or member.state is MemberState.LEFT:
             continue
         if fact is None or fact.value is None:
             continue

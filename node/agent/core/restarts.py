@@ -50,8 +50,8 @@ def decide_restart(
     *,
     is_job: bool,
     failures: int,
-    ends: int,
-    is_passing: bool = False,
+    exit_count: int,
+    is_transient: bool = False,
 ) -> RestartIn | GiveUp:
     """Decide what follows an attempt that has ended.
 
@@ -60,16 +60,16 @@ def decide_restart(
         state: COMPLETED, FAILED or REJECTED.
         is_job: A job that succeeds is done, whatever the policy says.
         failures: Consecutive short runs, including this one; 0 if this one ran long enough.
-        ends: Exits within the policy's window, including this one.
-        is_passing: The cause is transient, such as a host reboot or a registry outage. A service is
-            then restarted even without a restart policy.
+        exit_count: Exits within the policy's window, including this one.
+        is_transient: The cause is transient, such as a host reboot or a registry outage. A service
+            is then restarted even without a restart policy.
     """
     assert state in (AttemptState.COMPLETED, AttemptState.FAILED, AttemptState.REJECTED), state
     is_success = state is AttemptState.COMPLETED
     if is_job and is_success:
         return GiveUp()
     match policy.condition:
-        case RestartCondition.NONE if is_job or not is_passing:
+        case RestartCondition.NONE if is_job or not is_transient:
             return GiveUp("" if is_success else "its restart policy is none")
         case RestartCondition.ON_FAILURE if is_success:
             return GiveUp()
@@ -82,7 +82,9 @@ def decide_restart(
             pass
         case _:
             assert_never(policy.condition)
-    if policy.attempts_max is not None and ends > min(policy.attempts_max, EXITS_KEPT_MAX - 1):
+    if policy.attempts_max is not None and exit_count > min(
+        policy.attempts_max, EXITS_KEPT_MAX - 1
+    ):
         within = f" within {policy.window_s:g} s" if policy.window_s > 0 else ""
         count = "once" if policy.attempts_max == 1 else f"{policy.attempts_max} times"
         return GiveUp(f"it was restarted {count}{within}, the limit of its restart policy")

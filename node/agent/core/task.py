@@ -678,7 +678,7 @@ def _on_stopped(state: TaskState, event: Event, rules: TaskRules, now: Now) -> T
     is_own = state.stop_cause is not StopCause.MACHINE
     is_late = state.stop_cause is StopCause.DEADLINE
     return _end_attempt(
-        state, _Attempt.FAILED, state.reason, rules, now, is_own=is_own, is_passing=is_late
+        state, _Attempt.FAILED, state.reason, rules, now, is_own=is_own, is_transient=is_late
     )
 
 
@@ -697,7 +697,7 @@ def _on_step_refused(state: TaskState, event: Event, rules: TaskRules, now: Now)
         now,
         is_own=True,
         # The credentials may be renewed, or a node that has the image may come back.
-        is_passing=refused.retryable or refused.refusal is Refusal.IMAGE_DENIED,
+        is_transient=refused.retryable or refused.refusal is Refusal.IMAGE_DENIED,
     )
 
 
@@ -728,7 +728,7 @@ def _end_attempt(
     now: Now,
     *,
     is_own: bool,
-    is_passing: bool = False,
+    is_transient: bool = False,
 ) -> TaskState:
     """End the attempt, and decide whether another one follows.
 
@@ -739,7 +739,7 @@ def _end_attempt(
         rules: The service's restart rules.
         now: The time.
         is_own: The task itself caused the end, so it counts towards the policy's limits.
-        is_passing: The cause is transient; so is every cause that is not the task's own.
+        is_transient: The cause is transient; so is every cause that is not the task's own.
     """
     ran_s = now.unix_s - state.started_unix_s if state.started_unix_s else 0.0
     failures = 0 if not is_own or has_run_stably(rules.restart, ran_s) else state.failures + 1
@@ -762,8 +762,8 @@ def _end_attempt(
         to,
         is_job=rules.is_job,
         failures=failures,
-        ends=len(exit_times),
-        is_passing=is_passing or not is_own,
+        exit_count=len(exit_times),
+        is_transient=is_transient or not is_own,
     )
     match decision:
         case GiveUp(why):

@@ -53,7 +53,7 @@ def _is_reported_unresponsive(member: Member) -> bool:
 async def next_leader(
     leader: HostPort,
     schedulers: Callable[[], Sequence[HostPort]],
-    ask: Callable[[HostPort], Awaitable[HostPort | None]],
+    query_leader: Callable[[HostPort], Awaitable[HostPort | None]],
     discovery: Discovery,
     clock: Clock,
 ) -> HostPort:
@@ -62,18 +62,19 @@ async def next_leader(
     Args:
         leader: The leader that the stream goes to.
         schedulers: Returns the addresses of all schedulers.
-        ask: Tells a scheduler what this node found; returns the leader that it names, or None.
+        query_leader: Tells a scheduler what this node found; returns the leader that it names, or
+            None.
         discovery: Knows who is silent.
         clock: Waits.
     """
     while True:
-        await _wait_for_responsiveness_change(discovery, leader.host, clock, is_quiet=False)
-        await _wait_for_responsiveness_change(discovery, leader.host, clock, is_quiet=True)
+        await _wait_for_responsiveness_change(discovery, leader.host, clock, is_unresponsive=False)
+        await _wait_for_responsiveness_change(discovery, leader.host, clock, is_unresponsive=True)
         rounds = 0
         while is_host_silent(discovery, leader.host):
             for address in schedulers():
                 if address.host != leader.host and not is_host_silent(discovery, address.host):
-                    new_leader = await ask(address)
+                    new_leader = await query_leader(address)
                     if new_leader is not None and new_leader != leader:
                         return new_leader
             rounds += 1
@@ -81,11 +82,11 @@ async def next_leader(
 
 
 async def _wait_for_responsiveness_change(
-    discovery: Discovery, host: str, clock: Clock, *, is_quiet: bool
+    discovery: Discovery, host: str, clock: Clock, *, is_unresponsive: bool
 ) -> None:
-    """Wait until `is_host_silent` for a host equals `is_quiet`."""
+    """Wait until `is_host_silent` for a host equals `is_unresponsive`."""
     view = number = -1
-    while is_host_silent(discovery, host) is not is_quiet:
+    while is_host_silent(discovery, host) is not is_unresponsive:
         results = await first_of(discovery.wait_view(view), discovery.wait_evidence(number))
         view = results[0].sequence if 0 in results else view
         number = results.get(1, number)

@@ -78,7 +78,7 @@ class Reports:
         agent: Agent,
         discovery: Discovery,
         runtime: Runtime,
-        machine: UsageSource,
+        monitor: UsageSource,
         faults: Faults,
         clock: Clock,
         requests: Callable[[], Sequence[RouteRequests]] = tuple,
@@ -87,7 +87,7 @@ class Reports:
         self._agent = agent
         self._discovery = discovery
         self._runtime = runtime
-        self._monitor = machine
+        self._monitor = monitor
         self._faults = faults
         self._clock = clock
         self._get_request_counts = requests

@@ -13,12 +13,12 @@ __all__ = ["remove_storage", "split_storage_listing"]
 ITEMS_MAX: Final = 1_000  # of each kind in one message
 
 
-def split_storage_listing(found: StorageAnswer) -> Iterator[StorageAnswer]:
+def split_storage_listing(listing: StorageAnswer) -> Iterator[StorageAnswer]:
     """Split a storage listing into parts that each fit a message; yields at least one."""
-    cache_bytes = found.build_cache_bytes
-    for first in range(0, max(len(found.images), len(found.volumes), 1), ITEMS_MAX):
+    cache_bytes = listing.build_cache_bytes
+    for first in range(0, max(len(listing.images), len(listing.volumes), 1), ITEMS_MAX):
         part = slice(first, first + ITEMS_MAX)
-        yield StorageAnswer(found.images[part], found.volumes[part], cache_bytes)
+        yield StorageAnswer(listing.images[part], listing.volumes[part], cache_bytes)
 
 
 async def remove_storage(

@@ -63,19 +63,19 @@ class AnonymousVolumes:
         self._lock = asyncio.Lock()  # two tasks of a slot must not choose the same volume
 
     async def provide(
-        self, work: AttemptSpec, former: str, files: Iterable[str]
+        self, work: AttemptSpec, previous_id: str, files: Iterable[str]
     ) -> TaskVolumes | Refused:
         """Return the volumes for an attempt's container, creating those that the slot lacks.
 
         Args:
             work: The attempt.
-            former: The container of the previous attempt; empty: there is none.
+            previous_id: The container of the previous attempt; empty: there is none.
             files: The paths of its configs and secrets.
         """
         if work.has_task_volumes:
             return TaskVolumes()
-        if former and work.task.task_id not in self._volumes_by_task:
-            await self.record_use(work, former)
+        if previous_id and work.task.task_id not in self._volumes_by_task:
+            await self.record_use(work, previous_id)
         known = self._volumes_by_task.get(work.task.task_id)
         if known is not None and all(
             [await self._runtime.volume_exists(name) for name in known.names.values()]

@@ -68,18 +68,18 @@ class ContentSource(Protocol):
 class ContentFiles:
     """The files of the node's tasks."""
 
-    def __init__(self, source: ContentSource, data_folder: Path, run_folder: Path) -> None:
+    def __init__(self, source: ContentSource, data_dir: Path, run_dir: Path) -> None:
         """Set the directories; nothing is written yet.
 
         Args:
             source: Fetches content.
-            data_folder: For configs; on disk.
-            run_folder: For secrets; on tmpfs.
+            data_dir: For configs; on disk.
+            run_dir: For secrets; on tmpfs.
         """
         self._source = source
         self._directory_by_kind = {
-            ContentKind.CONFIG: data_folder / "configs",
-            ContentKind.SECRET: run_folder / "secrets",
+            ContentKind.CONFIG: data_dir / "configs",
+            ContentKind.SECRET: run_dir / "secrets",
         }
 
     async def files(

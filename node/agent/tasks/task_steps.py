@@ -140,11 +140,11 @@ class Steps:
         contents: ContentFiles,
         services: LocalServices,
         clock: Clock,
-        volume_made: Callable[[], None],
-        read_out: Callable[[str], Awaitable[None]],
+        on_volume_created: Callable[[], None],
+        wait_for_log_readers: Callable[[str], Awaitable[None]],
         platforms: Platforms,
         docker_sockets: DockerSockets | None = None,
-        keep_output: Callable[[AttemptSpec, str], Awaitable[None]] | None = None,
+        retain_job_log: Callable[[AttemptSpec, str], Awaitable[None]] | None = None,
         peer_image: PeerImage | None = None,
     ) -> None:
         """Make the steps.
@@ -155,20 +155,20 @@ class Steps:
             contents: Writes their configs and secrets.
             services: The node's other services.
             clock: Measures time.
-            volume_made: Called when a volume was made.
-            read_out: Waits until nobody reads the logs of a container any more.
+            on_volume_created: Called when a volume was made.
+            wait_for_log_readers: Waits until nobody reads the logs of a container any more.
             platforms: Checks images against the node's processor.
             docker_sockets: What containers get that mount Docker's socket; None: the engine's own.
-            keep_output: Called with each container of a task that is forgotten, before it goes.
+            retain_job_log: Called with each container of a task that is forgotten, before it goes.
             peer_image: Fetches an image from another node; None: none is copied.
         """
         self._images = TaskImages(runtime, contents, peer_image)
         self._anonymous_volumes = AnonymousVolumes(
-            runtime, self._images, services.tasks_of, volume_made
+            runtime, self._images, services.tasks_of, on_volume_created
         )
-        self._retain_job_log = keep_output
-        self._on_volume_created = volume_made
-        self._wait_for_log_readers = read_out
+        self._retain_job_log = retain_job_log
+        self._on_volume_created = on_volume_created
+        self._wait_for_log_readers = wait_for_log_readers
         self._platform_checker = platforms
         self._docker_sockets = docker_sockets
         self._runtime = runtime
@@ -210,16 +210,16 @@ class Steps:
         before = await self.find(previous) if previous.attempt else None
         return await self._create_container(work, before.container_id if before is not None else "")
 
-    def _start_precreate(self, work: AttemptSpec, former: TaskState) -> None:
+    def _start_precreate(self, work: AttemptSpec, previous: TaskState) -> None:
         """Start creating the next container while the engine still cleans up the previous one."""
-        create_task = self._services.begin(self._precreate(work, former.container_id))
+        create_task = self._services.begin(self._precreate(work, previous.container_id))
         self._precreated_by_task[work.task.task_id] = _Precreated(
-            work, former.image_digest, create_task
+            work, previous.image_digest, create_task
         )
 
-    async def _precreate(self, work: AttemptSpec, former: str) -> Event | None:
+    async def _precreate(self, work: AttemptSpec, previous_id: str) -> Event | None:
         with contextlib.suppress(DrayError):  # `create` retries later
-            return await self._create_container(work, former)
+            return await self._create_container(work, previous_id)
         return None
 
     async def _pop_precreated_result(self, work: AttemptSpec) -> Event | None:
@@ -242,20 +242,20 @@ class Steps:
         if isinstance(precreated, ContainerCreated):
             await self._runtime.remove(precreated.container_id)
 
-    async def _create_container(self, work: AttemptSpec, former: str) -> Event:
+    async def _create_container(self, work: AttemptSpec, previous_id: str) -> Event:
         """Create a container.
 
         Args:
             work: Its attempt.
-            former: The previous attempt's container; empty if there is none. It is not looked up
-                here, because the engine does not respond about a container while cleaning it up.
+            previous_id: The previous attempt's container; empty if there is none. It is not looked
+                up here, because the engine does not respond about a container while cleaning it up.
         """
         values = placeholders(work, await self._platform_checker.node_platform())
         filled = with_placeholders(work, values)
         if isinstance(filled, Refused):
             return StepRefused(filled)
         work = filled
-        volumes = await self._ensure_volumes(work, is_again=bool(former))
+        volumes = await self._ensure_volumes(work, is_restart=bool(previous_id))
         if isinstance(volumes, Refused):
             return StepRefused(volumes)
         requests = file_requests(work)
@@ -269,16 +269,14 @@ class Steps:
         )
         if isinstance(files, Refused):
             return StepRefused(files)
-        anonymous = await self._anonymous_volumes.provide(work, former, (path for _, path in files))
+        anonymous = await self._anonymous_volumes.provide(
+            work, previous_id, (path for _, path in files)
+        )
         if isinstance(anonymous, Refused):
             return StepRefused(anonymous)
-        shared = {}
-        for service in services_shared_with(work):
-            container_id = self._services.container_of(service)
-            if container_id is None:
-                text = f"no container of {service.service} runs on this node"
-                return StepRefused(Refused(Refusal.NETWORK_MISSING, text, retryable=True))
-            shared[service] = container_id
+        shared = self._find_namespace_providers(work)
+        if isinstance(shared, Refused):
+            return StepRefused(shared)
         attached = await self._attach_network(work, shared)
         if isinstance(attached, AttachRefused):
             refused = Refused(Refusal.ADDRESS_TAKEN, attached.message, attached.retryable)
@@ -291,7 +289,7 @@ class Steps:
             files=files,
             shared=shared,
             # Docker loses track of a volume's user if it is both inherited and mounted by name.
-            former="" if anonymous.names else former,
+            previous_id="" if anonymous.names else previous_id,
         )
         created = await self._images.create(request)
         if isinstance(created, Refused) and created.refusal is Refusal.NAME_TAKEN:
@@ -304,6 +302,17 @@ class Steps:
             warning = f"this node does not support {', '.join(created.dropped)}"
         return ContainerCreated(created.container_id, attached.address, attached.address6, warning)
 
+    def _find_namespace_providers(self, work: AttemptSpec) -> dict[ServiceKey, str] | Refused:
+        """Return the ids of the containers whose namespaces an attempt shares, by service."""
+        shared = {}
+        for service in services_shared_with(work):
+            container_id = self._services.container_of(service)
+            if container_id is None:
+                text = f"no container of {service.service} runs on this node"
+                return Refused(Refusal.NETWORK_MISSING, text, retryable=True)
+            shared[service] = container_id
+        return shared
+
     async def _replace_docker_socket(
         self, work: AttemptSpec, mounts: tuple[Mount, ...]
     ) -> tuple[Mount, ...] | None:
@@ -311,7 +320,7 @@ class Steps:
         sockets, spec = self._docker_sockets, work.entry.template.container
         return mounts if sockets is None else await asyncio.to_thread(sockets.mounts, spec, mounts)
 
-    async def _ensure_volumes(self, work: AttemptSpec, *, is_again: bool) -> VolumePlan | Refused:
+    async def _ensure_volumes(self, work: AttemptSpec, *, is_restart: bool) -> VolumePlan | Refused:
         """Create the volumes of a task; those that its last container had stay as they are."""
         plan = volume_plan(work.entry.template.container.mounts, work.parts, work.cluster_id)
         if isinstance(plan, Refused):
@@ -324,7 +333,7 @@ class Steps:
                     "its data would be missing: restore it, or run `docker volume create`",
                 )
         for request in plan.make:
-            if is_again and await self._runtime.volume_exists(request.name):
+            if is_restart and await self._runtime.volume_exists(request.name):
                 continue
             refused = await self._runtime.ensure_volume(request)
             if refused is not None:

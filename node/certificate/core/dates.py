@@ -30,44 +30,46 @@ _RETRY_MIN_S: Final = 10.0
 _RETRY_MAX_S: Final = 3_600.0
 
 
-def renew_unix_s(life: Validity, chance: float) -> float:
+def renew_unix_s(validity: Validity, jitter: float) -> float:
     """Return when to renew a certificate.
 
     Args:
-        life: The certificate's validity period.
-        chance: Jitter from 0 to 1, drawn once per certificate.
+        validity: The certificate's validity period.
+        jitter: Jitter from 0 to 1, drawn once per certificate.
     """
-    return life.ends_unix_s - life.length_s * (
-        _RENEW_AT_REMAINING_FRACTION - _JITTER_FRACTION * chance
+    return validity.ends_unix_s - validity.length_s * (
+        _RENEW_AT_REMAINING_FRACTION - _JITTER_FRACTION * jitter
     )
 
 
-def renew_after_rotation_unix_s(life: Validity, now_unix_s: float, chance: float) -> float:
+def renew_after_rotation_unix_s(validity: Validity, now_unix_s: float, jitter: float) -> float:
     """Return when to renew a certificate after a CA rotation.
 
     Args:
-        life: The certificate's validity period.
+        validity: The certificate's validity period.
         now_unix_s: When the rotation was noticed.
-        chance: Jitter from 0 to 1, which spreads the renewals of many nodes.
+        jitter: Jitter from 0 to 1, which spreads the renewals of many nodes.
     """
-    return now_unix_s + chance * min(_ROTATION_JITTER_S, life.length_s / _POLLS_PER_VALIDITY_MIN)
+    return now_unix_s + jitter * min(
+        _ROTATION_JITTER_S, validity.length_s / _POLLS_PER_VALIDITY_MIN
+    )
 
 
-def retry_bounds_s(life: Validity) -> tuple[float, float]:
+def retry_bounds_s(validity: Validity) -> tuple[float, float]:
     """Return the initial and maximum retry delay, each at most 1/60 of the validity period."""
-    share_s = life.length_s / _POLLS_PER_VALIDITY_MIN
+    share_s = validity.length_s / _POLLS_PER_VALIDITY_MIN
     return min(_RETRY_MIN_S, share_s), min(_RETRY_MAX_S, share_s)
 
 
-def poll_interval_s(life: Validity) -> float:
+def poll_interval_s(validity: Validity) -> float:
     """Return the interval between checks of whether a renewal is due."""
-    return min(_POLL_INTERVAL_S, life.length_s / _POLLS_PER_VALIDITY_MIN)
+    return min(_POLL_INTERVAL_S, validity.length_s / _POLLS_PER_VALIDITY_MIN)
 
 
-def is_expiring_soon(life: Validity, now_unix_s: float) -> bool:
+def is_expiring_soon(validity: Validity, now_unix_s: float) -> bool:
     """Return whether a certificate expires so soon that an operator should be warned."""
-    return life.ends_unix_s - now_unix_s < min(
-        _WARN_BEFORE_EXPIRY_S, life.length_s * _WARN_AT_REMAINING_FRACTION
+    return validity.ends_unix_s - now_unix_s < min(
+        _WARN_BEFORE_EXPIRY_S, validity.length_s * _WARN_AT_REMAINING_FRACTION
     )
 
 

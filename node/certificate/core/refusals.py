@@ -52,24 +52,30 @@ class Refusal:
 
 
 def diagnose_tls_failure(
-    own: Validity, shown: HandshakeResult | None, now_unix_s: float, *, is_issued: bool
+    node_validity: Validity,
+    handshake: HandshakeResult | None,
+    now_unix_s: float,
+    *,
+    is_issued: bool,
 ) -> Refusal | None:
     """Return why the TLS handshake fails, or None if there is no sign that it does.
 
     Args:
-        own: The validity period of the node's certificate.
-        shown: The result of a handshake; None if no scheduler responds.
+        node_validity: The validity period of the node's certificate.
+        handshake: The result of a handshake; None if no scheduler responds.
         now_unix_s: The host's clock.
         is_issued: Whether the cluster's CA issues the certificates, rather than an external CA.
     """
-    if shown is None:
-        return _check_clock(own, now_unix_s) or _check_expiry(own, "ADDRESS", now_unix_s, is_issued)
-    server_validity, address = shown.life, str(shown.address)
+    if handshake is None:
+        return _check_clock(node_validity, now_unix_s) or _check_expiry(
+            node_validity, "ADDRESS", now_unix_s, is_issued
+        )
+    server_validity, address = handshake.life, str(handshake.address)
     if server_validity is None:
-        problem = f"the scheduler at {address} has a certificate from another authority"
+        problem = f"the scheduler at {address} has a certificate from another CA"
         return Refusal(problem, _describe_remedy(address, is_issued))
     if (
-        shown.is_accepted
+        handshake.is_accepted
         and server_validity.begins_unix_s <= now_unix_s <= server_validity.ends_unix_s
     ):
         return None
@@ -80,7 +86,7 @@ def diagnose_tls_failure(
         expiry = date(server_validity.ends_unix_s)
         problem = f"the certificate of the scheduler at {address} expired on {expiry}"
         return Refusal(problem, f"renew it, or correct this node's clock: {_SET_CLOCK_COMMAND}")
-    return _check_expiry(own, address, now_unix_s, is_issued) or Refusal(
+    return _check_expiry(node_validity, address, now_unix_s, is_issued) or Refusal(
         f"the scheduler at {address} refuses this node's certificate",
         _describe_remedy(address, is_issued),
     )

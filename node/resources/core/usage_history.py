@@ -50,13 +50,13 @@ class RecentUsage:
         self._bucket_sums: dict[SlotKey | None, array[int]] = {}
 
     def note(
-        self, now_s: float, machine: UsageSample, slots: Mapping[SlotKey, UsageSample]
+        self, now_s: float, host_sample: UsageSample, slots: Mapping[SlotKey, UsageSample]
     ) -> None:
         """Take a sample, several a minute.
 
         Args:
             now_s: The time, monotonic.
-            machine: CPU and memory of the whole host.
+            host_sample: CPU and memory of the whole host.
             slots: What runs on it.
         """
         if self._bucket_started_at_s is None:
@@ -65,7 +65,7 @@ class RecentUsage:
             self._close_bucket()
             self._bucket_started_at_s += STEP_S
         self._bucket_sample_count += 1
-        host_sums = self._add_to_bucket(None, machine)
+        host_sums = self._add_to_bucket(None, host_sample)
         for key, used in slots.items():
             self._add_to_bucket(key, used)
             host_sums[2] += used[2]

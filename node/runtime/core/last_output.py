@@ -18,9 +18,9 @@ _ESCAPE_SEQUENCES: Final = re.compile(  # control sequences of terminals (ECMA-4
 )
 
 
-def last_output(said: str | bytes) -> str:
+def last_output(output: str | bytes) -> str:
     """Return the end of a program's output; may be empty."""
-    line = _to_plain_line(said.decode(errors="replace") if isinstance(said, bytes) else said)
+    line = _to_plain_line(output.decode(errors="replace") if isinstance(output, bytes) else output)
     return line if len(line) <= OUTPUT_LENGTH_MAX else "…" + line[1 - OUTPUT_LENGTH_MAX :]
 
 

@@ -17,21 +17,23 @@ __all__ = ["clash", "is_outdated"]
 _LABEL_PREFIX: Final = "dray."  # prefix of the labels that identify a volume's owner
 
 
-def is_outdated(found: Volume, wanted: VolumeRequest) -> bool:
+def is_outdated(existing: Volume, request: VolumeRequest) -> bool:
     """Return whether a volume is to be recreated: its options have changed, and it has no data."""
-    return _have_options_changed(found, wanted) and not keeps_data(found.driver, found.options)
+    return _have_options_changed(existing, request) and not keeps_data(
+        existing.driver, existing.options
+    )
 
 
-def clash(found: Volume, wanted: VolumeRequest) -> Refused | None:
+def clash(existing: Volume, request: VolumeRequest) -> Refused | None:
     """Return why an existing volume cannot satisfy a request, or None if it can."""
-    if found.driver != wanted.driver:
-        text = f"volume {found.name} exists with driver {found.driver}, not {wanted.driver}"
+    if existing.driver != request.driver:
+        text = f"volume {existing.name} exists with driver {existing.driver}, not {request.driver}"
         return Refused(Refusal.NAME_TAKEN, text)
-    if not _have_options_changed(found, wanted):
+    if not _have_options_changed(existing, request):
         return None
     text = (
-        f"volume {found.name} exists on this node, with data and other options: name "
-        f"another volume with `name:`, or run `docker volume rm {found.name}`"
+        f"volume {existing.name} exists on this node, with data and other options: name "
+        f"another volume with `name:`, or run `docker volume rm {existing.name}`"
     )
     return Refused(Refusal.NAME_TAKEN, text)
 

@@ -69,13 +69,13 @@ class LayerProgress:
         self._completed_layers: set[str] = set()
         self._unsized_layers: set[str] = set()
 
-    def take(self, said: Answer) -> PullProgress | None:
+    def take(self, message: Answer) -> PullProgress | None:
         """Process one progress message; return the totals if it is about a layer."""
-        layer, status = said.get("id", ""), str(said.get("status", ""))
+        layer, status = message.get("id", ""), str(message.get("status", ""))
         if not layer or status.startswith("Pulling from"):
             return None
         done, total = self._bytes.setdefault(layer, (0, 0))
-        detail = said.get("progressDetail") or {}
+        detail = message.get("progressDetail") or {}
         if status == "Downloading":
             done = max(done, int(detail.get("current", 0)))
             total = max(total, int(detail.get("total", 0)), done)

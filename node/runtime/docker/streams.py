@@ -206,7 +206,7 @@ class DockerExec:
             try:
                 await self._client.call("POST", f"/exec/{self._exec_id}/resize", query=size)
             except (EngineRefusal, Unavailable):
-                # The engine refuses until the command runs, shortly after the start's answer.
+                # The engine refuses until the command runs, shortly after the start's response.
                 if await self._poll_exit_code() is not None:
                     return
             else:

@@ -356,4 +356,4 @@ async def test_a_node_finds_out_why_tls_refuses_it(files: TlsFiles) -> None:
         assert "days fast" in await problems(good, 100 * 24 * HOUR_S)
         other = Authority.new(now_s)
         foreign = Tls(good.cert, good.key, other.pem, SERVER_NAME)
-        assert "another authority" in await problems(foreign)
+        assert "another CA" in await problems(foreign)

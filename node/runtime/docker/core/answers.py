@@ -226,12 +226,12 @@ def usage_from_stats(container_id: str, data: Answer) -> ContainerUsage | None:
     )
 
 
-def error_in(said: Answer) -> str:
+def error_in(message: Answer) -> str:
     """Return the error in a line of a pull or load response; empty if there is none.
 
     API 1.48 deprecates the field `error`.
     """
-    return str(said.get("error") or (said.get("errorDetail") or {}).get("message") or "")
+    return str(message.get("error") or (message.get("errorDetail") or {}).get("message") or "")
 
 
 def volume_from_list(data: Answer) -> Volume:

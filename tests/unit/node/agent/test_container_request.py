@@ -119,7 +119,7 @@ def test_the_next_attempt_has_the_anonymous_volumes_of_the_last() -> None:
     network = ContainerNetwork("dray")
     first = container_request(a_work(), network, mounts=mounts, shared={})
     assert (first.spec.mounts, first.volumes_from) == (mounts, "")
-    second = container_request(a_work(), network, mounts=mounts, shared={}, former="c1")
+    second = container_request(a_work(), network, mounts=mounts, shared={}, previous_id="c1")
     assert (second.spec.mounts, second.volumes_from) == (mounts[1:], "c1")
 
 
