@@ -379,6 +379,6 @@ class Setup:
             return False
         token_ca_key = compressed_point(token.authority)
         return any(
-            compressed_point(certificate.public_key()) == token_ca_key
+            compressed_point(certificate.public_key()) == token_ca_key  # type: ignore[arg-type]
             for certificate in trusted_cas
-        )  # type: ignore[arg-type]
+        )
