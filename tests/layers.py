@@ -2,10 +2,11 @@
 
 `python -m tests.layers [--fast] [--layer NAME]... [-- PYTEST ARGUMENTS]`
 
-They run two at a time: the upper ones mostly wait, and their hosts have networks and engines of
-their own. The soak test runs last and alone. What a layer starts and does not end is ended here and
-fails the run. A layer that runs no test fails, and so does a skipped test that `[tool.dray.skips]`
-of pyproject.toml does not list.
+Two layers with labs run at a time; their hosts have networks and engines of their own. They
+often wait, so the other layers run beside them at a lower priority. The soak test starts when the
+other labs have ended. What a layer starts and does not end is ended here and fails the
+run. A layer that runs no test fails, and so does a skipped test that `[tool.dray.skips]` of
+pyproject.toml does not list.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Final
@@ -31,6 +32,13 @@ from tests.lab import Lab
 PYTHON: Final = sys.executable
 BIN: Final = Path(sys.executable).parent
 AT_ONCE: Final = 2
+BACKGROUND_NICENESS: Final = 7  # a fifth of the usual share of a busy CPU
+BACKGROUND_TEST_TIMEOUT_S: Final = 240  # instead of 60, because of that share
+# Linux shares the CPU between sessions first (autogroups), and each layer has its own session.
+LOWER_PRIORITY: Final = (
+    *("nice", "-n", str(BACKGROUND_NICENESS), "sh", "-c"),
+    *(f'(echo {BACKGROUND_NICENESS} >/proc/self/autogroup) 2>/dev/null; exec "$@"', "sh"),
+)
 NOTE: Final = "note: "  # how a line begins that is shown although all is well
 MAKE_RELEASES: Final = "import sys; from tests.lab import releases; sys.exit(releases.main())"
 SOAK_ARGUMENTS: Final = ("--seed", "9", "--minutes", "2", "--logs", ".dev/soak")
@@ -56,8 +64,9 @@ class Layer:
         is_pytest: Whether it counts tests, or is one check that passes or fails.
         is_static: Whether `--static` runs it.
         is_fast: Whether `--fast` runs it.
-        needs_root: Whether it makes namespaces and engines.
-        runs_alone: Whether it waits until all others have ended, because it needs the whole CPU.
+        needs_root: Whether it runs as root.
+        has_labs: Whether it starts hosts with engines.
+        after: The layers that must end before it starts, if they are chosen too.
     """
 
     name: str
@@ -67,7 +76,8 @@ class Layer:
     is_static: bool = False
     is_fast: bool = False
     needs_root: bool = False
-    runs_alone: bool = False
+    has_labs: bool = False
+    after: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)
@@ -115,9 +125,14 @@ def _tests(name: str, limit_s: float, *, fast: bool = False, root: bool = False)
         is_static=name == "house",
         is_fast=fast,
         needs_root=root,
+        has_labs=root,
     )
 
 
+# Measuring doubles a layer's CPU time on Python 3.11, so not every layer is measured.
+COVERAGE: Final = Layer(
+    "coverage", lambda: [PYTHON, "-m", "tests.coverage_report"], limit_s=900, after=("unit",)
+)
 LAYERS: Final = (
     # The file systems of other Debian releases, for hosts of the lab: fetched while others compute.
     Layer(
@@ -128,16 +143,17 @@ LAYERS: Final = (
     ),
     _static("format", str(BIN / "ruff"), "format", "--check", "--quiet", "--diff", "."),
     _static("lint", str(BIN / "ruff"), "check", "--quiet", "--output-format=concise", "."),
-    Layer("types", _mypy, is_static=True, is_fast=True),
+    Layer("types", _mypy, limit_s=900, is_static=True, is_fast=True),
     _static("imports", PYTHON, "-m", "tests.imports"),
     # Lint, format, compatibility with the baseline, and the generated code.
     _static("proto", PYTHON, "proto/generate.py", "--check"),
     _static("shell", "shellcheck", "--severity=style", *SCRIPTS),
-    _tests("house", 900, fast=True),
-    _tests("unit", 900, fast=True),
-    _tests("property", 900, fast=True),
-    _tests("simulation", 900),
-    _tests("contract", 900, root=True),
+    _tests("house", 1800, fast=True),
+    _tests("unit", 1800, fast=True),
+    _tests("property", 1800, fast=True),
+    _tests("simulation", 1800),
+    COVERAGE,
+    _tests("contract", 1800, root=True),
     _tests("compatibility", 900, root=True),
     _tests("integration", 2700, root=True),
     _tests("e2e", 2700, root=True),
@@ -146,7 +162,8 @@ LAYERS: Final = (
         lambda: [PYTHON, "-m", "benchmarks.soak", *SOAK_ARGUMENTS],
         limit_s=1200,
         needs_root=True,
-        runs_alone=True,
+        has_labs=True,
+        after=("contract", "compatibility", "integration", "e2e"),  # it needs most of the CPU
     ),
 )
 
@@ -156,12 +173,14 @@ class Run:
 
     Attributes:
         extra: Arguments passed on to pytest.
+        has_coverage: Whether the coverage layer is among those that run.
         mark: Tells this run's processes from any other's.
         folder: Temporary files of everything that runs; removed at the end.
     """
 
-    def __init__(self, extra: list[str]) -> None:
+    def __init__(self, extra: list[str], *, has_coverage: bool) -> None:
         self.extra = extra
+        self.has_coverage = has_coverage
         self.mark = ending.new_mark()
         self.folder = ending.make_folder(self.mark)
         self.is_stopped = False
@@ -171,6 +190,7 @@ class Run:
             ending.RUN_VARIABLE: self.mark,
             "TMPDIR": str(self.folder),
             "PYTHONUNBUFFERED": "1",
+            "COVERAGE_FILE": str(self.folder / "coverage"),
             # Compiled modules: once a run, for the hundreds of processes that tests start, and not
             # in the tree, where its owner could not replace what root has written.
             "PYTHONPYCACHEPREFIX": str(self.folder / "compiled"),
@@ -178,11 +198,11 @@ class Run:
         self.environment.pop("PYTHONDONTWRITEBYTECODE", None)
         self.running: set[subprocess.Popen[bytes]] = set()
 
-    def layer(self, layer: Layer) -> Outcome:
-        """Run one layer to its end."""
+    def layer(self, layer: Layer, *, in_background: bool = False) -> Outcome:
+        """Run one layer to its end; in the background it has a lower CPU priority."""
         outcome = Outcome(layer)
         report = self.folder / f"{layer.name}.json"
-        command = self._command(layer, report)
+        command = self._command(layer, report, in_background)
         log = self.folder / f"{layer.name}.log"
         start_s = time.monotonic()
         status = self._wait(layer, command, log, outcome)
@@ -198,11 +218,16 @@ class Run:
             outcome.failed = 1
         return outcome
 
-    def _command(self, layer: Layer, report: Path) -> list[str]:
+    def _command(self, layer: Layer, report: Path, in_background: bool) -> list[str]:
         command = layer.command()
+        if self.has_coverage and layer.name in COVERAGE.after:
+            command[1:1] = ["-m", "coverage", "run"]
         if layer.is_pytest:
             command += ["--report-file", str(report), "--basetemp", f"{self.folder}/{layer.name}"]
+            command += [f"--timeout={BACKGROUND_TEST_TIMEOUT_S}"] if in_background else []
             command += self.extra
+        if in_background:
+            command = [*LOWER_PRIORITY, *command]
         if layer.needs_root and os.geteuid() != 0:
             kept = ",".join((ending.RUN_VARIABLE, "TMPDIR", "CI", "PATH", "PYTHONPYCACHEPREFIX"))
             command = ["sudo", "-n", f"--preserve-env={kept}", *command]
@@ -294,10 +319,23 @@ def _framed(outcome: Outcome) -> str:
 
 def run_layers(run: Run, layers: list[Layer]) -> Iterator[Outcome]:
     """Yield the outcome of every layer, in order, each as soon as it and those before it ended."""
-    with ThreadPoolExecutor(AT_ONCE) as pool:
+    has_labs = any(layer.has_labs for layer in layers)
+    futures: dict[str, Future[Outcome]] = {}
+    with (
+        ThreadPoolExecutor(AT_ONCE) as lab_pool,
+        ThreadPoolExecutor(1 if has_labs else AT_ONCE) as other_pool,
+    ):
+
+        def run_in_turn(layer: Layer) -> Outcome:
+            wait([futures[name] for name in layer.after if name in futures])
+            return run.layer(layer, in_background=has_labs and not layer.has_labs)
+
         try:
-            yield from pool.map(run.layer, [layer for layer in layers if not layer.runs_alone])
-            yield from (run.layer(layer) for layer in layers if layer.runs_alone)
+            # The longest layers with labs start first, or one of them would end alone.
+            for layer in sorted(layers, key=lambda layer: -layer.limit_s * layer.has_labs):
+                pool = lab_pool if layer.has_labs else other_pool
+                futures[layer.name] = pool.submit(run_in_turn, layer)
+            yield from (futures[layer.name].result() for layer in layers)
         except BaseException:
             run.stop()  # or the pool would wait for what still runs
             raise
@@ -346,7 +384,8 @@ def _locked(number: int) -> bool:
     return True
 
 
-def _options(arguments: list[str]) -> tuple[list[Layer], list[str]]:
+def _options(arguments: list[str]) -> tuple[list[Layer], list[str], bool]:
+    """Return the chosen layers, the arguments for pytest, and whether to measure coverage."""
     own, _, extra = _split(arguments)
     parser = argparse.ArgumentParser(prog="./dev.sh test", description="Run the layers.")
     names = [layer.name for layer in LAYERS]
@@ -361,7 +400,7 @@ def _options(arguments: list[str]) -> tuple[list[Layer], list[str]]:
         and (not options.fast or layer.is_fast)
         and (not options.static or layer.is_static)
     ]
-    return chosen, extra
+    return chosen, extra, COVERAGE in chosen
 
 
 def _split(arguments: list[str]) -> tuple[list[str], str, list[str]]:
@@ -377,13 +416,13 @@ def _interrupted(number: int, _frame: object) -> None:
 
 def main(arguments: list[str]) -> int:
     """Run what the arguments choose; return the exit status."""
-    layers, extra = _options(arguments)
+    layers, extra, has_coverage = _options(arguments)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _interrupted)
     ending.adopt_orphans()
     for text in ending.end_stale() + ending.remove_stale_folders() + sweep_labs(layers):
         print(f"left by an earlier run, now ended: {text}", flush=True)
-    run = Run(extra)
+    run = Run(extra, has_coverage=has_coverage)
     outcomes: list[Outcome] = []
     status = 130
     try:
